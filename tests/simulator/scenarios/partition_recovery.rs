@@ -177,9 +177,8 @@ fn first_failure_among(
     })
 }
 
-/// Drops a member's outgoing packets. It learns that it was declared failed, renews its identity, and after half a
-/// minute declares all others failed. The others must not treat it as a new member when it recovers, nor
-/// accept those declarations.
+/// A member's outgoing packets are dropped, and after half a minute it declares all others failed. When it recovers,
+/// the others must ignore that: none lists another as failed, or renews its own identity in order to rejoin.
 #[test]
 fn member_recovering_from_egress_loss_fails_no_peers() {
     for timing in [Timing::LOCAL, Timing::LAN] {
@@ -188,12 +187,14 @@ fn member_recovering_from_egress_loss_fails_no_peers() {
             let (mut world, nodes) = bootstrapped_cluster(seed, timing, count);
             let (mute, others) = nodes.split_first().unwrap();
             let history_start = world.history.changes.len();
-            let before = identity_renewals(&world, others);
+            let renewals_before = identity_renewals(&world, others);
 
             for other in others {
                 world.cut_one_way(*mute, *other);
             }
-            world.run_for(26 * SECOND + SECOND / 2 * u32::try_from(seed).unwrap());
+            // The seeds spread the end of the outage around that half minute.
+            let outage = 26 * SECOND + SECOND / 2 * u32::try_from(seed).unwrap();
+            world.run_for(outage);
             world.heal();
 
             let case = format!("{:?}, seed {seed}", timing.probe_period);
@@ -206,27 +207,29 @@ fn member_recovering_from_egress_loss_fails_no_peers() {
             );
             assert_eq!(
                 identity_renewals(&world, others),
-                before,
+                renewals_before,
                 "{case}: others renew themselves"
             );
         }
     }
 }
 
-/// Heals a partition while members are still being declared failed, one by one. Members of the smaller side then
-/// overestimate its size, and failure declarations from both sides are in flight.
+/// Heals a partition while each side is still declaring the other's members failed. The larger side must not adopt the
+/// smaller side's declarations. A member renews its identity when it accepts that it was declared failed.
 #[test]
-fn healing_during_failure_declarations_causes_no_same_side_failures() {
+fn healing_during_failure_declarations_causes_no_failure_within_the_larger_side() {
     for seed in 0..40 {
         let count = 4 + usize::try_from(seed % 7).unwrap();
         let (mut world, nodes) = bootstrapped_cluster(seed, Timing::WAN, count);
         let (smaller, larger) = nodes.split_at((nodes.len() - 1) / 2);
         let history_start = world.history.changes.len();
-        let before = identity_renewals(&world, larger);
+        let renewals_before = identity_renewals(&world, larger);
 
+        // Each seed heals half a second later, to cover every stage of the declarations.
+        let partition_time = 9 * SECOND + SECOND / 2 * u32::try_from(seed).unwrap();
         world.cut(smaller, larger);
-        world.run_for(9 * SECOND + SECOND / 2 * u32::try_from(seed).unwrap());
-        let all_declared = smaller
+        world.run_for(partition_time);
+        let is_smaller_side_declared_failed = smaller
             .iter()
             .all(|gone| world.all_report_status(larger, *gone, Failed));
         world.heal();
@@ -240,10 +243,10 @@ fn healing_during_failure_declarations_causes_no_same_side_failures() {
             "{case}: {changes:?}"
         );
         // After an earlier heal, a member may have to renew because the smaller side declared it failed first.
-        if all_declared {
+        if is_smaller_side_declared_failed {
             assert_eq!(
                 identity_renewals(&world, larger),
-                before,
+                renewals_before,
                 "{case}: the larger side renews itself"
             );
         }

@@ -165,7 +165,8 @@ fn new_server_is_found_only_if_failed_pollers_are_replaced() {
 
         // The agents that poll for the others either lose their credentials or are gone.
         fleet.world.run_for(PROMISED_MINUTE);
-        for host in &by_id[..3] {
+        let pollers = &by_id[..3];
+        for host in pollers {
             if mutant == PollMutant::HidesFailures {
                 fleet.world.set_provider_down(*host, true);
             } else {
@@ -177,9 +178,12 @@ fn new_server_is_found_only_if_failed_pollers_are_replaced() {
             fleet.world.crash(host);
         }
 
-        fleet.servers = vec![fleet.world.add_server(settings(Role::Server), vec![])];
+        // The new server has no seeds, so only a poll by an observer can find it.
+        let no_seeds = vec![];
+        let new_server = fleet.world.add_server(settings(Role::Server), no_seeds);
+        fleet.servers = vec![new_server];
         fleet.list_servers_in_provider();
-        fleet.world.start(fleet.servers[0]);
+        fleet.world.start(new_server);
         assert!(!fleet.all_meet_within_a_minute(), "{mutant:?}");
 
         fleet.world.poll_mutant = None;

@@ -129,7 +129,7 @@ fn print_statistics(results: &[SeedResult]) {
 /// date. Relying on it would be unsafe. The comparison returns an error if the run with repair makes an unsafe change,
 /// or loses a write that the run without repair keeps.
 #[test]
-fn first_observation_or_acknowledgement_does_not_make_a_voter_current() {
+fn repair_does_no_harm_while_a_newly_seen_voter_may_be_outdated() {
     let ms = Duration::from_millis;
     let secs = Duration::from_secs;
     let fault = |kind, host, at, lasts| Fault {
@@ -207,13 +207,15 @@ fn first_observation_or_acknowledgement_does_not_make_a_voter_current() {
             ],
         ),
     ] {
-        let result = run_with_and_without_repair(seed, (setup, faults), Logs::OnFailure);
+        let unsafe_change_or_loss =
+            run_with_and_without_repair(seed, (setup, faults), Logs::OnFailure).err();
 
-        assert_eq!(result.err(), None, "{case}");
+        assert_eq!(unsafe_change_or_loss, None, "{case}");
     }
 }
 
-/// Each schedule costs the quorum only with repair on, and the comparison of the two runs must name the reason.
+/// Tests the simulator's own diagnosis. Each schedule of faults runs with automatic repair on and off, and costs the
+/// quorum only with it on. The comparison of the two runs must name the cause.
 #[test]
 fn each_cause_of_quorum_loss_only_with_repair_is_recognised() {
     let power_cut = |host, seconds: Range<u64>| Fault {
@@ -231,7 +233,7 @@ fn each_cause_of_quorum_loss_only_with_repair_is_recognised() {
         ..Setup::etcd(3, 1)
     };
 
-    for (cause, setup, faults) in [
+    for (expected_cause, setup, faults) in [
         (
             // The second fault strikes after the broken voter's removal, and before a successor has its vote.
             Outcome::FaultDuringVacancy,
@@ -262,10 +264,13 @@ fn each_cause_of_quorum_loss_only_with_repair_is_recognised() {
             ],
         ),
     ] {
-        let (outcomes, _) =
-            run_with_and_without_repair(1, (setup, faults), Logs::OnFailure).unwrap();
+        let seed = 1;
+        let (outcomes, _detection_delay) =
+            run_with_and_without_repair(seed, (setup, faults), Logs::OnFailure).unwrap();
 
-        assert_eq!(outcomes.last(), Some(&cause));
+        // The cause follows the general outcomes, such as that a quorum was lost.
+        let reported_cause = outcomes.last();
+        assert_eq!(reported_cause, Some(&expected_cause));
     }
 }
 

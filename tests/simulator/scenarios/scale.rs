@@ -451,8 +451,7 @@ fn join_and_crash_10000_members() {
 #[derive(Debug)]
 struct JoinCost {
     longest_time_to_reach_all: Duration,
-    /// The bytes that one join costs a member.
-    bytes: u64,
+    bytes_per_member: u64,
 }
 
 /// Adds ten members to a settled cluster of 50, one at a time.
@@ -482,7 +481,7 @@ fn join_one_by_one(seed: u64, loss: f64, is_older: impl Fn(HostIndex) -> bool) -
 
     let result = JoinCost {
         longest_time_to_reach_all,
-        bytes: (world.traffic.bytes - sent) / 10 / 55,
+        bytes_per_member: (world.traffic.bytes - sent) / 10 / 55,
     };
     eprintln!("seed {seed}, {loss} lost: {result:?}");
     result
@@ -493,9 +492,7 @@ fn join_one_by_one(seed: u64, loss: f64, is_older: impl Fn(HostIndex) -> bool) -
 fn relayed_joins_reach_everyone_at_less_than_half_the_cost() {
     let none_older = |_: HostIndex| false;
     let all_older = |_: HostIndex| true;
-    let every_third_older = |node: HostIndex| node.is_multiple_of(3);
     let no_loss = 0.0;
-    let light_loss = 0.02;
 
     for seed in 0..seed_count::scaled(4) {
         let relayed = join_one_by_one(seed, no_loss, none_older);
@@ -504,12 +501,35 @@ fn relayed_joins_reach_everyone_at_less_than_half_the_cost() {
             relayed.longest_time_to_reach_all < SECOND / 2,
             "seed {seed}"
         );
-        assert!(relayed.bytes * 2 < gossiped.bytes, "seed {seed}");
+        assert!(
+            relayed.bytes_per_member * 2 < gossiped.bytes_per_member,
+            "seed {seed}"
+        );
+    }
+}
 
-        let mixed = join_one_by_one(seed, no_loss, every_third_older);
-        assert!(mixed.longest_time_to_reach_all < SECOND, "seed {seed}");
+/// Ten members join a cluster of 50, one at a time.
+#[test]
+fn joins_reach_everyone_within_a_second_if_a_third_run_an_older_release() {
+    let packet_loss = 0.0;
+    let runs_older_release = |node: HostIndex| node.is_multiple_of(3);
 
-        let lossy = join_one_by_one(seed, light_loss, none_older);
-        assert!(lossy.longest_time_to_reach_all < 2 * SECOND, "seed {seed}");
+    for seed in 0..seed_count::scaled(4) {
+        let joins = join_one_by_one(seed, packet_loss, runs_older_release);
+
+        assert!(joins.longest_time_to_reach_all < SECOND, "seed {seed}");
+    }
+}
+
+/// Ten members join a cluster of 50, one at a time.
+#[test]
+fn joins_reach_everyone_within_two_seconds_despite_packet_loss() {
+    let packet_loss = 0.02;
+    let runs_older_release = |_: HostIndex| false;
+
+    for seed in 0..seed_count::scaled(4) {
+        let joins = join_one_by_one(seed, packet_loss, runs_older_release);
+
+        assert!(joins.longest_time_to_reach_all < 2 * SECOND, "seed {seed}");
     }
 }

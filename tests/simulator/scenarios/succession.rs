@@ -167,36 +167,32 @@ fn minority_cannot_replace_the_majority() {
 
 /// After the agents have replaced a voter among themselves, a server reports itself as the only voter. All adopt that.
 #[test]
-fn list_from_a_server_wins() {
+fn voter_list_from_a_server_overrides_the_one_that_the_agents_chose() {
     let [founder, _, crashed] = FOUNDERS;
     let successor = FOUNDERS.len();
     for reporter in [founder, successor] {
         let mut cluster = Cluster::start(0, Participation::Successor);
         cluster.hosts.remove(crashed);
         cluster.world.crash(crashed);
-        cluster.add_host();
+        let new_host = cluster.add_host();
+        assert_eq!(new_host, successor);
         cluster.assert_all_come_to_agree_on_three_live_voters();
 
-        let listed = BTreeSet::from([cluster.world.id(reporter)]);
+        let only_the_reporter = BTreeSet::from([cluster.world.id(reporter)]);
+        let known_cluster = cluster.world.machine(founder).founding().cluster.as_ref();
         let report = EstablishedReport {
-            cluster_id: cluster
-                .world
-                .machine(founder)
-                .founding()
-                .cluster
-                .as_ref()
-                .unwrap()
-                .id,
+            cluster_id: known_cluster.unwrap().id,
             config_index: Some(0),
-            voters: listed.iter().map(|id| VoterRef::Id(*id).into()).collect(),
+            voters: only_the_reporter
+                .iter()
+                .map(|id| VoterRef::Id(*id).into())
+                .collect(),
             highest_number: None,
             adopt: false,
         };
         let now = cluster.world.now;
-        cluster
-            .world
-            .machine_mut(reporter)
-            .unwrap()
+        let reporters_agent = cluster.world.machine_mut(reporter).unwrap();
+        reporters_agent
             .bootstrap()
             .established(&report, now)
             .unwrap();
@@ -205,7 +201,7 @@ fn list_from_a_server_wins() {
         for host in &cluster.hosts {
             assert_eq!(
                 cluster.voters_of(*host),
-                listed,
+                only_the_reporter,
                 "reporter {reporter}, host {host}"
             );
         }

@@ -482,31 +482,36 @@ fn remaining_duplicate_continues_after_other_stops() {
     }
 }
 
-/// The node that stopped because of the duplicate must not resume with the generation that peers know at the departed
-/// node's address: it would refute their suspicions while being unreachable.
+/// Two hosts run with the same node id, so the copy withdraws from the gossip. It resumes when the original disappears.
+/// The peers must then list that id at the copy's address, instead of keeping it alive at the original's.
 #[test]
 fn remaining_duplicate_is_reachable_at_its_own_address() {
     for seed in 0..seed_count::scaled(20) {
         let (mut world, copy) = three_founders_and_running_copy_of_one(seed);
         world.run_for(3 * SECOND);
-        let has_stopped = |node: HostIndex| world.machine(node).gossip().is_duplicate();
-        assert!(!has_stopped(ORIGINAL), "seed {seed}");
-        assert!(has_stopped(copy), "seed {seed}");
+        let has_withdrawn = |node: HostIndex| world.machine(node).gossip().is_duplicate();
+        assert!(!has_withdrawn(ORIGINAL), "seed {seed}");
+        assert!(has_withdrawn(copy), "seed {seed}");
 
-        // The copy notices that the original is gone before the other nodes do.
+        // The cut makes the copy believe that the original is gone, while the other nodes still reach that.
         world.cut(&[ORIGINAL], &[copy]);
         // Its conflict then ends, and it returns to the founder's original decision.
-        let goes_on = world.run_until(10 * SECOND, |world| {
+        let conflict_ended = world.run_until(10 * SECOND, |world| {
             world.decision_name(copy) == "bootstrap"
         });
-        assert!(goes_on.is_some(), "seed {seed}\n{}", world.describe());
+        assert!(
+            conflict_ended.is_some(),
+            "seed {seed}\n{}",
+            world.describe()
+        );
 
         world.crash(ORIGINAL);
-        let is_reached = |world: &Simulation| {
-            let at = |node: HostIndex| world.member(node, copy).unwrap().addr;
-            OTHER_FOUNDERS.map(at) == [Simulation::addr_of(copy); 2]
+        let peers_list_address_of_copy = |world: &Simulation| {
+            OTHER_FOUNDERS
+                .iter()
+                .all(|peer| world.member(*peer, copy).unwrap().addr == Simulation::addr_of(copy))
         };
-        let known = world.run_until(10 * SECOND, is_reached);
+        let known = world.run_until(10 * SECOND, peers_list_address_of_copy);
         assert!(
             known.is_some(),
             "seed {seed}\n{}\n{:?}",
@@ -542,6 +547,8 @@ fn servers_crashing_at_every_write_bootstrap_once() {
     }
 }
 
+/// One of three servers cannot write its state. It must still rejoin the gossip, but casts no vote that it could
+/// forget, so the bootstrap waits.
 #[test]
 fn agent_with_unwritable_state_gossips_but_does_not_vote() {
     let mut world = Simulation::new(1);
@@ -552,37 +559,35 @@ fn agent_with_unwritable_state_gossips_but_does_not_vote() {
     let unwritable = nodes[2];
     world.start_all(&[healthy, unwritable]);
     world.run_for(60 * SECOND);
-    let before = world.epoch_on_disk(unwritable);
+    let epoch_known_to_peers = world.epoch_on_disk(unwritable);
     world.crash(unwritable);
 
-    // Its epoch is behind the one that its peers know, so it must renew its identity, which needs a disk write.
+    // An epoch is the timestamp of an identity. Both the stored one and the clock are set back, so the agent restarts
+    // with an outdated identity. It must renew that, which normally writes to the disk.
     let hour_ms = 3_600_000;
     let day_ms = 86_400_000;
-    world.set_epoch_on_disk(unwritable, Epoch(before.0 - hour_ms));
+    world.set_epoch_on_disk(unwritable, Epoch(epoch_known_to_peers.0 - hour_ms));
     world.unix_ms -= day_ms;
     world.start(unwritable);
     world.fail_disk(unwritable);
-    let kept = world.record(unwritable).clone();
+    let stored_at_failure = world.record(unwritable).clone();
     world.start(late);
     world.run_for(30 * SECOND);
 
     assert!(
-        world.gossip(unwritable).me().epoch() > kept.epoch,
+        world.gossip(unwritable).me().epoch() > stored_at_failure.epoch,
         "the node must have renewed its identity"
     );
-    assert_eq!(*world.record(unwritable), kept);
-    assert!(
-        matches!(world.reasons(unwritable), [Reason::Fault { .. }, ..]),
-        "\n{}",
-        world.describe()
-    );
+    assert_eq!(*world.record(unwritable), stored_at_failure);
+    let waits_because_of_disk = matches!(world.reasons(unwritable), [Reason::Fault { .. }, ..]);
+    assert!(waits_because_of_disk, "\n{}", world.describe());
 
     // Gossip works, since all agree on the members. The bootstrap needs all three votes, so it waits for the missing
     // one.
     assert!(world.all_agree(&nodes), "{}", world.describe());
     assert_decided(&world, &nodes, "wait");
 
-    // The two others and a fresh server are enough.
+    // Control: with a new, working disk, the third vote is cast.
     world.crash(unwritable);
     world.wipe(unwritable);
     world.start(unwritable);

@@ -91,6 +91,8 @@ fn simulation_catches_a_status_that_misreports_full_disks() {
     }
 }
 
+/// Three of five voters are lost, and a simulated operator does what the status advises. That must be one recovery, on
+/// the survivor with the most writes.
 #[test]
 fn most_advanced_survivor_is_advised() {
     let lagging = 1;
@@ -105,17 +107,18 @@ fn most_advanced_survivor_is_advised() {
         lasting_fault(FaultKind::LateVolume, &[most_advanced]),
     ];
 
-    let run = inject_and_follow_advice(SEED, &setup, &faults, NO_MUTANT);
-    assert_eq!(run.expect_no_violation(), Ok(()), "{}", run.log);
-    assert_eq!(run.operator.steps["recover"], 1, "{}", run.log);
+    let has_recovered_lagging_copy =
+        |run: &Deployment| run.oracle.violations.contains_key(&Property::BestCopy);
 
-    // If the survivors report the same position, the wrong one is recovered.
+    let run = inject_and_follow_advice(SEED, &setup, &faults, NO_MUTANT);
+    assert!(!has_recovered_lagging_copy(&run), "{}", run.log);
+    assert_eq!(run.expect_no_violation(), Ok(()), "{}", run.log);
+    let advised_recoveries = run.operator.steps["recover"];
+    assert_eq!(advised_recoveries, 1, "{}", run.log);
+
+    // Control: with this bug, the survivors report the same position.
     let run = inject_and_follow_advice(SEED, &setup, &faults, Some(Mutant::EqualPositions));
-    assert!(
-        run.oracle.violations.contains_key(&Property::BestCopy),
-        "{}",
-        run.log
-    );
+    assert!(has_recovered_lagging_copy(&run), "{}", run.log);
 }
 
 /// A simulated operator does what the status advises. That must not be a recovery from an outdated disk while a store
@@ -142,8 +145,9 @@ fn recovery_from_an_older_disk_is_not_advised_if_the_store_can_be_repaired() {
     assert!(!run.operator.steps.contains_key("recover"), "{}", run.log);
 }
 
-/// The store cannot be repaired, so a simulated operator abandons its backup and recovers from an older disk. That
-/// backup must never replace the writes that follow. `NoBranches` is an injected bug that serves as the control.
+/// The store is out of reach, so a simulated operator abandons its backup and recovers from an older disk. A second
+/// recovery must use the surviving disk, which has the later writes. As a control, the bug `NoBranches` hides that the
+/// disk's history has diverged from the backup's.
 #[test]
 fn abandoned_backup_does_not_outrank_later_writes() {
     // The seed selects what the operator lacks. Without the restore tool, a recovery keeps the cluster id.
@@ -161,10 +165,10 @@ fn abandoned_backup_does_not_outrank_later_writes() {
         lasting_fault(FaultKind::DiskLoss, &[LEADER, FOLLOWER]),
     ];
 
-    for (seed, mutant) in [
-        (STORE_IS_LOST, None),
-        (STORE_AND_TOOL_ARE_LOST, None),
-        (STORE_AND_TOOL_ARE_LOST, Some(Mutant::NoBranches)),
+    for (seed, mutant, expects_abandoned_backup) in [
+        (STORE_IS_LOST, None, false),
+        (STORE_AND_TOOL_ARE_LOST, None, false),
+        (STORE_AND_TOOL_ARE_LOST, Some(Mutant::NoBranches), true),
     ] {
         let mut run = inject_and_follow_advice(seed, &setup, &faults, mutant);
 
@@ -174,11 +178,10 @@ fn abandoned_backup_does_not_outrank_later_writes() {
         run.repair_store();
         run.run_for(90 * SECOND);
 
-        // The second recovery must use the surviving disk. Only the mutant prefers the backup that was given up.
         let used_backup = run.record().last_recovery.map(|it| it.backup.is_some());
         assert_eq!(
             used_backup,
-            Some(mutant.is_some()),
+            Some(expects_abandoned_backup),
             "seed {seed}, {mutant:?}\n{}",
             run.describe()
         );
@@ -189,12 +192,12 @@ fn abandoned_backup_does_not_outrank_later_writes() {
 /// Advice to recover while a majority still has its data counts as a violation, and so does advice that is refused.
 #[test]
 fn outdated_reports_lead_to_no_needless_recovery_or_refused_advice() {
-    let manual = Setup {
+    let without_repair_or_store = Setup {
         repairs: false,
         recovery: Recovery::WithoutStore,
         ..Setup::etcd(3, 0)
     };
-    let automatic = Setup {
+    let with_automatic_recovery = Setup {
         recovery: Recovery::Automatic,
         ..Setup::etcd(3, 0)
     };
@@ -205,7 +208,7 @@ fn outdated_reports_lead_to_no_needless_recovery_or_refused_advice() {
         (
             "a crash loop and a lost host",
             527,
-            &manual,
+            &without_repair_or_store,
             vec![
                 lasting_fault(FaultKind::HostLoss, &[LEADER]).then_wait(5 * SECOND),
                 lasting_fault(FaultKind::BrokenServer, &[LEADER, OTHER_FOLLOWER])
@@ -216,7 +219,7 @@ fn outdated_reports_lead_to_no_needless_recovery_or_refused_advice() {
         (
             "the last live host is lost",
             669,
-            &automatic,
+            &with_automatic_recovery,
             vec![
                 lasting_fault(FaultKind::PowerCut, &[OTHER_FOLLOWER, LEADER]).then_wait(6 * SECOND),
                 lasting_fault(FaultKind::HostLoss, &[FOLLOWER]).then_wait(3 * SECOND),
@@ -240,7 +243,7 @@ fn outdated_reports_lead_to_no_needless_recovery_or_refused_advice() {
         (
             "a host with a stopped server is lost",
             1206,
-            &automatic,
+            &with_automatic_recovery,
             vec![
                 lasting_fault(FaultKind::ServerStop, &[OTHER_FOLLOWER, FOLLOWER])
                     .then_wait(7 * SECOND),
@@ -250,6 +253,8 @@ fn outdated_reports_lead_to_no_needless_recovery_or_refused_advice() {
     ] {
         let run = inject_and_follow_advice(seed, setup, &faults, NO_MUTANT);
 
+        let unsafe_advice = run.oracle.violations.get(&Property::SafeAdvice);
+        assert_eq!(unsafe_advice, None, "{case}\n{}", run.log);
         assert_eq!(run.expect_no_violation(), Ok(()), "{case}\n{}", run.log);
     }
 }

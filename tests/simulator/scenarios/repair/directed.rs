@@ -17,6 +17,8 @@ use crate::world::deployment::{
 };
 
 pub(super) const SECOND: Duration = Duration::from_secs(1);
+/// As the duration of a termination or a loss, this launches a blank host in place of the old one a second later.
+pub(super) const RELAUNCH_IN_A_SECOND: Duration = SECOND;
 pub(super) const FOREVER: Duration = Duration::from_secs(86_400);
 
 #[test]
@@ -49,14 +51,16 @@ fn voter_without_data_is_rebuilt_in_place() {
     }
 }
 
-/// The useless spare holds etcd's only learner slot, which the voter needs to rejoin.
+/// A voter loses its disk, and must rejoin as a learner. A useless spare holds etcd's only learner slot, and must be
+/// evicted well before the repair timeout of 90 s.
 #[test]
-fn dead_or_orphaned_spare_does_not_delay_a_rebuild() {
+fn spare_without_host_or_agent_does_not_delay_a_rebuild() {
     for fault in [FaultKind::HostLoss, FaultKind::AgentCrash] {
         check(&Setup::etcd(3, 1), |run| {
             run.inject(fault, SPARE, FOREVER);
             run.inject(FaultKind::DiskLoss, FOLLOWER, SECOND);
 
+            // The follower works only once it has a new copy of the data.
             run.expect_voters(&FOUNDERS, 60 * SECOND)
         });
     }
@@ -91,7 +95,7 @@ fn spare_that_returns_before_its_slot_is_needed_replaces_the_voter() {
     check(&Setup::etcd(3, 1), |run| {
         run.inject(FaultKind::PowerCut, SPARE, 40 * SECOND);
         // A new host is launched after a second, and competes for the spare's learner slot.
-        run.inject(FaultKind::HostLoss, FOLLOWER, SECOND);
+        run.inject(FaultKind::HostLoss, FOLLOWER, RELAUNCH_IN_A_SECOND);
 
         run.expect_voters(&[LEADER, OTHER_FOLLOWER, SPARE], 70 * SECOND)
     });
@@ -172,15 +176,18 @@ fn voter_that_failed_during_an_outage_is_not_healthy_after_it() {
 #[test]
 fn paused_agent_does_not_remove_a_voter_that_has_returned() {
     check(&Setup::etcd(3, 1), |run| {
+        let outage = 55 * SECOND;
+
         // Blocked probes keep the leader's agent waiting, so it is paused between observing and acting.
-        run.inject(FaultKind::ProbesBlocked, FOLLOWER, 55 * SECOND);
-        run.inject(FaultKind::ServerStop, FOLLOWER, 55 * SECOND);
-        run.run_for(50 * SECOND);
+        run.inject(FaultKind::ProbesBlocked, FOLLOWER, outage);
+        run.inject(FaultKind::ServerStop, FOLLOWER, outage);
+        run.run_for(outage - 5 * SECOND);
 
-        // The follower returns during the pause.
-        run.inject(FaultKind::AgentPause, LEADER, 40 * SECOND);
+        // The follower returns 5 s into the pause.
+        let pause = 40 * SECOND;
+        run.inject(FaultKind::AgentPause, LEADER, pause);
 
-        run.expect_voters_unchanged_for(60 * SECOND)
+        run.expect_voters_unchanged_for(pause + 20 * SECOND)
     });
 }
 
@@ -263,7 +270,7 @@ fn status_notices_hung_disk_in_idle_cluster() {
         ..Setup::etcd(3, 0)
     };
 
-    assert_passes_only_with(Safeguard::Progress, &setup, |run| {
+    check(&setup, |run| {
         run.expect_health(LEADER, Health::Healthy)?;
 
         run.inject(FaultKind::HungDisk, FOLLOWER, FOREVER);
@@ -273,6 +280,23 @@ fn status_notices_hung_disk_in_idle_cluster() {
     });
 }
 
+/// Without the check of each member's progress, the agents miss a hung disk in an idle cluster. The simulator compares
+/// their status with the true state, and must report that as a violation.
+#[test]
+fn simulation_catches_a_status_that_hides_a_hung_disk() {
+    let without_progress_check = Setup {
+        is_idle: true,
+        mutant: Some(Safeguard::Progress),
+        ..Setup::etcd(3, 0)
+    };
+    let mut run = Deployment::new(1, &without_progress_check);
+
+    run.inject(FaultKind::HungDisk, FOLLOWER, FOREVER);
+    run.run_for(2 * DETECTION_DELAY);
+
+    assert!(!run.oracle.violations.is_empty(), "{}", run.log);
+}
+
 #[test]
 fn voter_with_hung_disk_is_replaced_although_it_answers_only_at_times() {
     check(&Setup::etcd(3, 1), |run| {
@@ -280,10 +304,15 @@ fn voter_with_hung_disk_is_replaced_although_it_answers_only_at_times() {
         run.run_for(20 * SECOND);
 
         // The hung voter falls silent, and later answers again. That must not restart the wait for its replacement.
-        run.inject(FaultKind::ProbesBlocked, FOLLOWER, 35 * SECOND);
+        let silence = 35 * SECOND;
+        run.inject(FaultKind::ProbesBlocked, FOLLOWER, silence);
         run.inject(FaultKind::AgentPause, FOLLOWER, 4 * SECOND);
 
-        run.expect_voters(&[LEADER, OTHER_FOLLOWER, SPARE], 65 * SECOND)
+        let less_than_a_new_wait = 30 * SECOND;
+        run.expect_voters(
+            &[LEADER, OTHER_FOLLOWER, SPARE],
+            silence + less_than_a_new_wait,
+        )
     });
 }
 
@@ -401,7 +430,7 @@ fn broken_newcomer_gives_way_to_a_healthy_one() {
     check(&Setup::etcd(3, 0), |run| {
         // The broken newcomer is launched in place of the terminated host.
         run.inject(FaultKind::BrokenServer, NEWCOMER, FOREVER);
-        run.inject(FaultKind::Termination, FOLLOWER, SECOND);
+        run.inject(FaultKind::Termination, FOLLOWER, RELAUNCH_IN_A_SECOND);
         run.run_for(30 * SECOND);
 
         run.add_host();

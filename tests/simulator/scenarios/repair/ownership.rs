@@ -7,7 +7,7 @@ use chronik_rules::launch::Reply;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 use super::{
-    directed::{FOREVER, SECOND},
+    directed::{FOREVER, RELAUNCH_IN_A_SECOND, SECOND},
     expectations::{Checked, ensure, ensure_eq},
     recovery::{auto_recovering, expect_recovery},
     roles::{FOLLOWER, FOUNDERS, LEADER, OTHER_FOLLOWER},
@@ -86,7 +86,7 @@ impl Pair {
     }
 
     /// Lets the other deployment take production's place while that is shut down. Returns production's writes.
-    fn replace_production(&mut self) -> usize {
+    fn replace_production_with_other(&mut self) -> usize {
         self.inject_on_production(FaultKind::Shutdown, RECOVERY_TIME);
         let writes = (0..3)
             .map(|host| self.production.contents_on(host).writes)
@@ -154,6 +154,16 @@ impl Pair {
             .any(|it| it.oracle.violations.contains_key(&Property::Isolation))
     }
 
+    fn has_other_written_to_production_store(&self) -> bool {
+        let violation = self.other.oracle.violations.get(&Property::Isolation);
+        violation.is_some_and(|it| it == "another cluster's store is written to")
+    }
+
+    fn is_production_stopped_by_record_of_other(&self) -> bool {
+        let violation = self.production.oracle.violations.get(&Property::Isolation);
+        violation.is_some_and(|it| it == "another cluster's record stops this one")
+    }
+
     /// Afterwards, the other deployment's cloud lists none of production's hosts.
     fn move_other_to_separate_cloud(&mut self) {
         self.other.site.cloud = Site::new(1).cloud;
@@ -179,7 +189,8 @@ impl Pair {
         ensure(last_recovery.is_none(), "production has not been restored")?;
 
         for host in self.production.voters() {
-            self.production.inject(FaultKind::Termination, host, SECOND);
+            self.production
+                .inject(FaultKind::Termination, host, RELAUNCH_IN_A_SECOND);
         }
         self.run_for(RECOVERY_TIME);
         self.production.converge();
@@ -278,7 +289,7 @@ fn twin_that_names_the_cluster_takes_over_its_store() {
     pair.run_for(RECOVERY_TIME);
 
     assert_eq!(result, Ok(()));
-    assert!(pair.has_one_taken_over_or_stopped_the_other());
+    assert!(pair.has_other_written_to_production_store());
 }
 
 /// The other deployment has three blank hosts with automatic recovery. It shares production's backup store, but not its
@@ -304,7 +315,7 @@ fn hosts_with_the_same_identity_take_over_the_store_of_a_destroyed_cluster() {
     pair.run_for(RECOVERY_TIME);
 
     assert!(
-        pair.has_one_taken_over_or_stopped_the_other(),
+        pair.has_other_written_to_production_store(),
         "{}",
         pair.other.describe()
     );
@@ -342,7 +353,7 @@ fn replacement_needs_no_force_if_the_cloud_lists_no_running_host() {
     });
 
     assert_eq!(result, Ok(()));
-    assert!(pair.has_one_taken_over_or_stopped_the_other());
+    assert!(pair.has_other_written_to_production_store());
 }
 
 /// Another deployment rehearses a restore on a copy of production's store, which marks production as replaced there.
@@ -371,20 +382,21 @@ fn rehearsal_on_a_copy_that_is_synced_back_changes_nothing() {
 /// A restore on a copy of production's store marks production as replaced there. Only the store's name shows that the
 /// mark was made elsewhere, so production obeys one from a copy with the same name.
 #[test]
-fn rehearsal_that_is_synced_back_affects_production_if_the_stores_share_a_name() {
+fn rehearsal_that_is_synced_back_stops_production_if_the_stores_share_a_name() {
     let mut pair = Pair::production_and_blank_other(SEED, |production, mut other| {
         other.store = other.store.named_like(&production.store);
         copied_store(production, other)
     });
     pair.restore_other(pair.request_to_replace_production())
         .unwrap();
+    assert!(!pair.is_production_stopped_by_record_of_other());
 
     let overwrites = true;
     let copy = &pair.other.site.store;
     pair.production.site.store.sync_from(copy, overwrites);
     pair.run_for(RECOVERY_TIME);
 
-    assert!(pair.has_one_taken_over_or_stopped_the_other());
+    assert!(pair.is_production_stopped_by_record_of_other());
 }
 
 /// A second running cluster is given production's store and record, as a clone of its hosts would have them.
@@ -397,19 +409,16 @@ fn clone_neither_writes_to_its_originals_store_nor_restores_through_it() {
         .use_store(&pair.production.site.store, Some(&original));
     pair.run_for(RECOVERY_TIME);
 
-    // A conflict means that the clone sees the store as another cluster's.
-    assert_eq!(
-        pair.other.backup_state(LEADER).conflict,
-        Some(original.cluster_id)
-    );
+    let foreign_owner_of_store = pair.other.backup_state(LEADER).conflict;
+    assert_eq!(foreign_owner_of_store, Some(original.cluster_id));
 
     let refusal = pair
         .restore_other(pair.request_to_replace_production())
         .unwrap_err();
     assert!(refusal.contains("another cluster"), "{refusal}");
 
-    // This also fails if the clone has written to production's store.
     pair.assert_production_runs_and_can_recover_its_data();
+    assert!(!pair.has_other_written_to_production_store());
     assert_eq!(pair.other.working_voters().len(), 3);
 }
 
@@ -421,8 +430,9 @@ fn import_gives_an_unrelated_cluster() {
         ..other
     };
     let mut pair = Pair::production_and_blank_other(SEED, importing_from_production);
-    let original = pair.production.record().cluster_id;
+    let production_id = pair.production.record().cluster_id;
 
+    // The other deployment imports the backup by itself while this check runs both.
     pair.assert_production_runs_and_can_recover_its_data();
     assert_eq!(
         pair.other.working_voters().len(),
@@ -431,9 +441,10 @@ fn import_gives_an_unrelated_cluster() {
         pair.other.describe()
     );
 
-    // The new cluster began with imported writes, but its record lists no generation with production's id.
-    assert!(pair.other.restored_writes() > 0);
-    assert!(pair.other.record().generation(original).is_none());
+    let imported_writes = pair.other.restored_writes();
+    assert!(imported_writes > 0);
+    let is_production_an_ancestor = pair.other.record().generation(production_id).is_some();
+    assert!(!is_production_an_ancestor);
 }
 
 /// Of three blank hosts, those with the right store find production's record in it. One such host is enough to hold
@@ -473,7 +484,7 @@ fn store_can_be_moved_with_or_without_its_objects() {
         run.run_for(RECOVERY_TIME);
 
         // Only the new store can bring the cluster back.
-        run.inject_all(FaultKind::Termination, FOUNDERS, SECOND);
+        run.inject_all(FaultKind::Termination, FOUNDERS, RELAUNCH_IN_A_SECOND);
 
         let result = expect_recovery(run).and_then(|()| run.expect_no_violation());
         assert_eq!(result, Ok(()), "copied: {is_copied}\n{}", run.describe());
@@ -489,7 +500,7 @@ fn cluster_that_was_replaced_by_mistake_is_reinstated_from_its_disks() {
         if is_other_in_seeds {
             pair.hosts_that_see_other = FOUNDERS.to_vec();
         }
-        let writes = pair.replace_production();
+        let writes = pair.replace_production_with_other();
 
         let plan = pair.reinstate_production().unwrap();
         // The plan warns of the other deployment's server only if that answers on a seed.
@@ -510,7 +521,7 @@ fn reinstatement_is_cancelled_if_the_other_cluster_does_not_stop() {
             let mut pair = Pair::production_and_blank_other(SEED, same_store);
             pair.hosts_that_see_other = FOUNDERS.to_vec();
             pair.production.operator.mutant = mutant;
-            pair.replace_production();
+            pair.replace_production_with_other();
             for host in FOUNDERS {
                 pair.other.inject(fault, host, FOREVER);
             }
@@ -540,11 +551,10 @@ fn reinstatement_is_cancelled_if_the_other_cluster_does_not_stop() {
 /// the witness, sees its servers. That must keep production stopped, even after the witness's agent restarts.
 #[test]
 fn reinstatement_waits_for_a_server_that_only_one_host_sees() {
-    let reinstate = |witness, mutant| {
+    for witness in [LEADER, FOLLOWER] {
         let mut pair = Pair::production_and_blank_other(SEED, same_store);
         pair.hosts_that_see_other = vec![witness];
-        pair.production.site.mutant = mutant;
-        pair.replace_production();
+        pair.replace_production_with_other();
         for host in FOUNDERS {
             pair.other.inject(FaultKind::BrokenAgent, host, FOREVER);
         }
@@ -554,20 +564,36 @@ fn reinstatement_waits_for_a_server_that_only_one_host_sees() {
         pair.production
             .inject(FaultKind::AgentCrash, witness, SECOND);
         pair.run_for(RECOVERY_TIME);
-        pair
+
+        pair.assert_serving(Serving::Other);
+    }
+}
+
+/// The cluster that replaced production runs on without agents, and only one production host, the witness, sees it.
+/// With the injected bug, the witness does not tell its peers, so production wrongly starts again.
+#[test]
+fn reinstatement_goes_ahead_if_a_host_hides_the_server_that_it_sees() {
+    let is_production_started = |witness: usize| {
+        let mut pair = Pair::production_and_blank_other(SEED, same_store);
+        pair.hosts_that_see_other = vec![witness];
+        pair.production.site.mutant = Some(StoreMutant::HiddenSeedCheck);
+        pair.replace_production_with_other();
+        for host in FOUNDERS {
+            pair.other.inject(FaultKind::BrokenAgent, host, FOREVER);
+        }
+
+        pair.reinstate_production().unwrap();
+        pair.run_for(RECOVERY_TIME);
+        pair.production
+            .inject(FaultKind::AgentCrash, witness, SECOND);
+        pair.run_for(RECOVERY_TIME);
+
+        !pair.production.working_voters().is_empty()
     };
 
-    for witness in [LEADER, FOLLOWER] {
-        reinstate(witness, None).assert_serving(Serving::Other);
-    }
-
-    // Control: if the witness does not tell the other hosts, production starts, unless the witness itself is the host
-    // that restores the data. At most one of these two is.
-    let starts_with_silent_witness = [LEADER, FOLLOWER].map(|witness| {
-        let pair = reinstate(witness, Some(StoreMutant::HiddenSeedCheck));
-        !pair.production.working_voters().is_empty()
-    });
-    assert!(starts_with_silent_witness.contains(&true));
+    // A witness that restores the data itself needs to tell nobody. At most one of these two does.
+    let witnesses = [LEADER, FOLLOWER];
+    assert!(witnesses.into_iter().any(is_production_started));
 }
 
 /// Another cluster has replaced production, and runs on without agents. Production must not be brought back while it
@@ -580,7 +606,7 @@ fn reinstatement_waits_for_a_provider_that_fails() {
         let mut pair = Pair::production_and_blank_other(SEED, same_store);
         pair.hosts_that_see_other = vec![witness];
         pair.production.operator.mutant = mutant;
-        pair.replace_production();
+        pair.replace_production_with_other();
         for host in FOUNDERS {
             pair.other.inject(FaultKind::BrokenAgent, host, FOREVER);
         }
@@ -609,7 +635,7 @@ fn reinstatement_waits_for_a_provider_that_fails() {
 fn reinstatement_needs_force_if_a_proxy_answers_on_a_seed() {
     for force in [false, true] {
         let mut pair = Pair::production_and_blank_other(SEED, same_store);
-        pair.replace_production();
+        pair.replace_production_with_other();
         let proxy = BTreeMap::from([("proxy:2380".to_owned(), Reply::Open)]);
         pair.production.site.foreign_servers.insert(FOLLOWER, proxy);
 
@@ -636,7 +662,7 @@ fn reinstatement_needs_force_if_a_proxy_answers_on_a_seed() {
 fn restore_is_refused_while_a_server_answers_on_a_seed() {
     let mut pair = Pair::production_and_blank_other(SEED, same_store);
     pair.hosts_that_see_other = FOUNDERS.to_vec();
-    pair.replace_production();
+    pair.replace_production_with_other();
 
     let request = pair.request_to_replace_production();
     let refusal = pair.production.restore(LEADER, request).unwrap_err();
@@ -648,6 +674,14 @@ fn restore_is_refused_while_a_server_answers_on_a_seed() {
 /// restore. Production must keep running, and must still be able to recover its own data.
 #[test]
 fn random_mistakes_never_harm_production() {
+    #[derive(Clone, Copy, PartialEq)]
+    enum Sharing {
+        Store,
+        CopyOfStore,
+        Nothing,
+        StoreAndIdentity,
+    }
+
     #[derive(Debug, Clone, Copy)]
     enum Step {
         RestoreOther,
@@ -670,14 +704,19 @@ fn random_mistakes_never_harm_production() {
 
     for seed in environment::range("RECOVERY_SEEDS", 0..seed_count::scaled(6)) {
         let rng = &mut StdRng::seed_from_u64(seed);
-        let mut pair = match seed % 4 {
-            0 => Pair::production_and_blank_other(seed, same_store),
-            1 => Pair::production_and_blank_other(seed, copied_store),
-            2 => Pair::production_and_blank_other(seed, separate_store),
-            _ => Pair::production_and_blank_other(seed, same_store_and_identity),
-        };
-        let shares_identity = seed % 4 == 3;
-        let shares_store = matches!(seed % 4, 0 | 3);
+        let sharing = [
+            Sharing::Store,
+            Sharing::CopyOfStore,
+            Sharing::Nothing,
+            Sharing::StoreAndIdentity,
+        ][seed as usize % 4];
+        let mut pair = Pair::production_and_blank_other(seed, |production, other| match sharing {
+            Sharing::Store => same_store(production, other),
+            Sharing::CopyOfStore => copied_store(production, other),
+            Sharing::Nothing => separate_store(production, other),
+            Sharing::StoreAndIdentity => same_store_and_identity(production, other),
+        });
+        let shares_store = matches!(sharing, Sharing::Store | Sharing::StoreAndIdentity);
         let production_store = pair.production.site.store.clone();
         let other_store = pair.other.site.store.clone();
 
@@ -718,7 +757,7 @@ fn random_mistakes_never_harm_production() {
             pair.run_for(SECOND * rng.random_range(3..30));
         }
 
-        if shares_identity {
+        if sharing == Sharing::StoreAndIdentity {
             // The final check terminates all of production's hosts. If its cloud confirmed that, the other
             // deployment would rightly take over as their successor.
             pair.move_other_to_separate_cloud();

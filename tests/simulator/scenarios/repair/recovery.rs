@@ -6,7 +6,7 @@ use chronik_rules::disaster_recovery::{Request, Wanted};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 
 use super::{
-    directed::{FOREVER, SECOND, check},
+    directed::{FOREVER, RELAUNCH_IN_A_SECOND, SECOND, check},
     expectations::{Checked, ensure, ensure_eq},
     random_case, random_fault,
     roles::{FOLLOWER, FOUNDERS, LEADER, NEWCOMER, OTHER_FOLLOWER, SPARE},
@@ -36,7 +36,7 @@ fn backup_is_restored_each_time_that_all_hosts_are_terminated() {
     check(&auto_recovering(3, 0), |run| {
         for hosts in [FOUNDERS, replacements] {
             // A second later, a blank host is launched in place of each.
-            run.inject_all(FaultKind::Termination, hosts, SECOND);
+            run.inject_all(FaultKind::Termination, hosts, RELAUNCH_IN_A_SECOND);
 
             expect_recovery_from_backup(run)?;
         }
@@ -48,10 +48,16 @@ fn backup_is_restored_each_time_that_all_hosts_are_terminated() {
 /// backup.
 #[test]
 fn last_voter_or_spare_is_restored() {
-    for (spares, survivor) in [(0, OTHER_FOLLOWER), (1, SPARE)] {
+    for (spares, terminated, survivor) in [
+        (0, vec![LEADER, FOLLOWER], OTHER_FOLLOWER),
+        (1, vec![LEADER, FOLLOWER, OTHER_FOLLOWER], SPARE),
+    ] {
         check(&auto_recovering(3, spares), |run| {
-            let all_other_hosts = 0..survivor;
-            run.inject_all(FaultKind::Termination, all_other_hosts, SECOND);
+            run.inject_all(
+                FaultKind::Termination,
+                terminated.clone(),
+                RELAUNCH_IN_A_SECOND,
+            );
 
             expect_recovery_from(run, survivor)
         });
@@ -80,7 +86,7 @@ fn most_advanced_survivor_is_restored_after_a_majority_loses_its_disks() {
 fn long_partition_starts_no_recovery() {
     check(&auto_recovering(3, 0), |run| {
         // The newcomer is launched in the leader's place a second later.
-        run.inject(FaultKind::Termination, LEADER, SECOND);
+        run.inject(FaultKind::Termination, LEADER, RELAUNCH_IN_A_SECOND);
         run.inject(FaultKind::Isolation, FOLLOWER, 5 * LONG_TIMEOUT);
 
         run.expect_voters(&[FOLLOWER, OTHER_FOLLOWER, NEWCOMER], 7 * LONG_TIMEOUT)?;
@@ -98,11 +104,15 @@ fn voter_that_the_store_missed_is_restored_once_the_store_is_back() {
             present_and_future_hosts,
             100 * SECOND,
         );
-        run.inject(FaultKind::Termination, OTHER_FOLLOWER, SECOND);
+        run.inject(FaultKind::Termination, OTHER_FOLLOWER, RELAUNCH_IN_A_SECOND);
         run.run_for(60 * SECOND);
 
         // The newcomer is left as the only voter. The store's outage ends 40 s later.
-        run.inject_all(FaultKind::Termination, [LEADER, FOLLOWER], SECOND);
+        run.inject_all(
+            FaultKind::Termination,
+            [LEADER, FOLLOWER],
+            RELAUNCH_IN_A_SECOND,
+        );
         run.run_for(40 * SECOND);
 
         expect_recovery_from(run, NEWCOMER)
@@ -119,7 +129,11 @@ fn former_voter_in_an_outdated_record_does_not_prevent_recovery() {
         ensure_eq(run.voters(), [LEADER, FOLLOWER, SPARE], "the voters")?;
         ensure(run.has_data(OTHER_FOLLOWER), "the former voter has data")?;
 
-        run.inject_all(FaultKind::Termination, [FOLLOWER, SPARE], SECOND);
+        run.inject_all(
+            FaultKind::Termination,
+            [FOLLOWER, SPARE],
+            RELAUNCH_IN_A_SECOND,
+        );
 
         expect_recovery(run)
     });
@@ -134,7 +148,7 @@ fn isolated_newcomer_does_not_replace_voters_that_the_store_missed() {
 
         // Hosts 3 to 5 replace the founders one by one, and cannot record that in the store.
         for oldest in FOUNDERS {
-            run.inject(FaultKind::Termination, oldest, SECOND);
+            run.inject(FaultKind::Termination, oldest, RELAUNCH_IN_A_SECOND);
             run.expect_voters(&[oldest + 1, oldest + 2, oldest + 3], 2 * LONG_TIMEOUT)?;
         }
 
@@ -175,11 +189,15 @@ fn spare_takes_over_from_a_restorer_that_is_lost_at_any_step() {
             // The spare lags, so the last voter is chosen first.
             run.inject(FaultKind::PeerPortBlocked, SPARE, 5 * SECOND);
             run.run_for(2 * SECOND);
-            run.inject_all(FaultKind::Termination, [LEADER, FOLLOWER], SECOND);
+            run.inject_all(
+                FaultKind::Termination,
+                [LEADER, FOLLOWER],
+                RELAUNCH_IN_A_SECOND,
+            );
             let event = format!("n{restorer} {step}");
             run.expect_within(RECOVERY_LIMIT, &event, |run| run.log.contains(&event))?;
 
-            run.inject(FaultKind::Termination, restorer, SECOND);
+            run.inject(FaultKind::Termination, restorer, RELAUNCH_IN_A_SECOND);
 
             expect_recovery_from(run, SPARE)
         });
@@ -197,7 +215,11 @@ fn learner_that_has_copied_nothing_from_a_lost_restorer_is_not_restored() {
     };
 
     check(&slow_copies, |run| {
-        run.inject_all(FaultKind::Termination, [LEADER, FOLLOWER], SECOND);
+        run.inject_all(
+            FaultKind::Termination,
+            [LEADER, FOLLOWER],
+            RELAUNCH_IN_A_SECOND,
+        );
         run.expect_within(RECOVERY_LIMIT, "the first recovery is committed", |run| {
             run.record().last_recovery.is_some()
         })?;
@@ -208,7 +230,7 @@ fn learner_that_has_copied_nothing_from_a_lost_restorer_is_not_restored() {
             run.has_data(NEWCOMER) || run.has_data(NEWCOMER + 1)
         })?;
 
-        run.inject(FaultKind::Termination, restorer, SECOND);
+        run.inject(FaultKind::Termination, restorer, RELAUNCH_IN_A_SECOND);
 
         expect_recovery_from_backup(run)
     });
@@ -246,7 +268,7 @@ fn orderly_shutdown_loses_nothing() {
             run.run_for(5 * SECOND);
             let writes = most_writes_on_a_founder(run);
 
-            run.inject_all(FaultKind::Termination, FOUNDERS, SECOND);
+            run.inject_all(FaultKind::Termination, FOUNDERS, RELAUNCH_IN_A_SECOND);
 
             expect_recovery(run)?;
             ensure_eq(run.restored_writes(), writes, "restored writes")
@@ -335,7 +357,7 @@ enum Ending {
 }
 
 /// Returns how the recovery ends, or `None` if it outlasts `limit`.
-fn await_ending(run: &mut Deployment, limit: Duration) -> Option<Ending> {
+fn await_commit_or_cancellation(run: &mut Deployment, limit: Duration) -> Option<Ending> {
     run.run_until(limit, |run| {
         run.record().order.is_none() && run.held_hosts().is_empty()
     })?;
@@ -348,11 +370,15 @@ fn await_ending(run: &mut Deployment, limit: Duration) -> Option<Ending> {
 }
 
 fn expect_ending(run: &mut Deployment, ending: Ending, limit: Duration) -> Checked {
-    ensure_eq(await_ending(run, limit), Some(ending), "the recovery's end")
+    ensure_eq(
+        await_commit_or_cancellation(run, limit),
+        Some(ending),
+        "the recovery's end",
+    )
 }
 
-/// A fault strikes during a restore. A reimage or a termination proves that a copy is gone, so the restore goes on.
-/// The other faults leave a host's state unknown or its data unsaved, so the old cluster resumes.
+/// An operator restores a backup over three running voters, and a fault strikes meanwhile. The restore is committed
+/// only if each host's data is saved or known to be gone. Otherwise it is cancelled, and the old cluster resumes.
 #[test]
 fn restore_is_finished_only_if_every_copy_is_accounted_for() {
     let on_request = Setup {
@@ -361,10 +387,14 @@ fn restore_is_finished_only_if_every_copy_is_accounted_for() {
     };
 
     for (fault, hosts, ending) in [
+        // These prove that the copy is gone.
         (FaultKind::Reimage, vec![OTHER_FOLLOWER], Ending::Committed),
         (FaultKind::Termination, vec![FOLLOWER], Ending::Committed),
+        // Nothing proves that this host will not return with its copy.
         (FaultKind::HostLoss, vec![FOLLOWER], Ending::Cancelled),
+        // The new host cannot read the order to restore, so its state is unknown.
         (FaultKind::StoreOutage, vec![NEWCOMER], Ending::Cancelled),
+        // No host can save the data that the restore would replace.
         (
             FaultKind::BrokenExport,
             FOUNDERS.to_vec(),
@@ -372,6 +402,7 @@ fn restore_is_finished_only_if_every_copy_is_accounted_for() {
         ),
     ] {
         check(&on_request, |run| {
+            // The slow copy keeps the restore in progress when the fault strikes.
             run.site.copy_time = 10 * SECOND;
             run.restore(FOLLOWER, request_for_first_backup(run))?;
 
@@ -459,7 +490,11 @@ fn copy_that_differed_from_the_majority_is_restored_only_on_request() {
         &auto_recovering(3, 0),
         |run| {
             run.site.odd_voters = vec![diverged];
-            run.inject_all(FaultKind::Termination, [LEADER, FOLLOWER], SECOND);
+            run.inject_all(
+                FaultKind::Termination,
+                [LEADER, FOLLOWER],
+                RELAUNCH_IN_A_SECOND,
+            );
 
             run.expect_never(RECOVERY_LIMIT, "a recovery is ordered", |run| {
                 run.record().order.is_some()
@@ -487,7 +522,7 @@ fn recovery_ends_the_turn_of_a_lost_host() {
             run.working_voters().len() == 2
         })?;
 
-        run.inject(FaultKind::Termination, LEADER, SECOND);
+        run.inject(FaultKind::Termination, LEADER, RELAUNCH_IN_A_SECOND);
         run.run_for(40 * SECOND);
         run.restore(survivor, Request::default())?;
         expect_recovery(run)?;
@@ -499,14 +534,17 @@ fn recovery_ends_the_turn_of_a_lost_host() {
     });
 }
 
-/// Gives each host its keys, and returns the keys of the backups that follow; "-" for none.
+/// Stands for the key of a backup that is not encrypted.
+const UNENCRYPTED: &str = "-";
+
+/// Gives each host its keys, and returns the keys of the backups that follow.
 fn set_key_files_and_list_keys_of_new_backups(
     run: &mut Deployment,
-    files: [&str; 3],
+    files: [&[&str]; 3],
 ) -> Vec<String> {
     let files = files
         .into_iter()
-        .map(|file| Vec::from_iter(file.chars().map(String::from)));
+        .map(|file| Vec::from_iter(file.iter().copied().map(String::from)));
     run.site.keys = files
         .enumerate()
         .filter(|(_, keys)| !keys.is_empty())
@@ -518,61 +556,63 @@ fn set_key_files_and_list_keys_of_new_backups(
     let backups = run.site.store.list().split_off(before);
     let mut keys: Vec<_> = backups
         .iter()
-        .map(|it| it.encoding.key().unwrap_or("-").to_owned())
+        .map(|it| it.encoding.key().unwrap_or(UNENCRYPTED).to_owned())
         .collect();
     keys.dedup();
     keys
 }
 
+/// All hosts are lost, and the latest backup is encrypted. The recovery waits until a new host gets the key, and that
+/// host then restores the backup.
 #[test]
 fn recovery_waits_for_the_key_of_the_latest_backup() {
-    let key_holder = NEWCOMER + 1;
+    let second_new_host = NEWCOMER + 1;
     assert_passes_only_without_bug(
         StoreMutant::SkipsUnreadableBackups,
         &auto_recovering(3, 0),
         |run| {
-            // The three hosts first take backups without a key (listed as "-"), and then with the key "a".
-            assert_eq!(
-                set_key_files_and_list_keys_of_new_backups(run, [""; 3]),
-                ["-"]
-            );
-            assert_eq!(
-                set_key_files_and_list_keys_of_new_backups(run, ["a"; 3]),
-                ["a"]
-            );
+            let no_key: &[&str] = &[];
+            let older_backups = set_key_files_and_list_keys_of_new_backups(run, [no_key; 3]);
+            assert_eq!(older_backups, [UNENCRYPTED]);
+
+            let key_a: &[&str] = &["a"];
+            let latest_backups = set_key_files_and_list_keys_of_new_backups(run, [key_a; 3]);
+            assert_eq!(latest_backups, ["a"]);
 
             // The hosts that replace the founders have no key. They must not fall back to an older, unencrypted backup.
-            run.inject_all(FaultKind::Termination, FOUNDERS, SECOND);
+            run.inject_all(FaultKind::Termination, FOUNDERS, RELAUNCH_IN_A_SECOND);
             run.expect_never(RECOVERY_LIMIT, "a recovery is ordered", |run| {
                 run.record().order.is_some()
             })?;
 
-            run.site.keys.insert(key_holder, vec!["a".to_owned()]);
+            run.site.keys.insert(second_new_host, vec!["a".to_owned()]);
             expect_recovery(run)?;
             let restorer = run.record().last_recovery.unwrap().host;
-            ensure_eq(restorer, format!("n{key_holder}"), "the restorer")
+            ensure_eq(restorer, format!("n{second_new_host}"), "the restorer")
         },
     );
 }
 
-/// Each of the three hosts has a file of backup encryption keys. A letter stands for a key, and the first is preferred.
+/// Each step gives the three hosts their files of backup encryption keys, with the preferred key first. It then checks
+/// which keys the following backups use.
 #[test]
 fn key_changes_only_once_all_hosts_have_the_new_one() {
     assert_passes_only_without_bug(
         StoreMutant::IgnoresRecordedKey,
         &auto_recovering(3, 0),
         |run| {
-            let steps: [(_, &[&str]); 6] = [
+            type Keys = &'static [&'static str];
+            let steps: [([Keys; 3], Keys); 6] = [
                 // The first backup makes "a" the current key.
-                (["a", "a", "a"], &["a"]),
+                ([&["a"], &["a"], &["a"]], &["a"]),
                 // Hosts that lack the current key take no backup.
-                (["", "", ""], &[]),
-                (["x", "x", "x"], &[]),
+                ([&[], &[], &[]], &[]),
+                ([&["x"], &["x"], &["x"]], &[]),
                 // One host lacks the new key, so "a" stays in use.
-                (["ba", "ba", "a"], &["a"]),
-                (["a", "ca", "ca"], &["a"]),
+                ([&["b", "a"], &["b", "a"], &["a"]], &["a"]),
+                ([&["a"], &["c", "a"], &["c", "a"]], &["a"]),
                 // All hosts have the new key.
-                (["da", "da", "da"], &["d"]),
+                ([&["d", "a"], &["d", "a"], &["d", "a"]], &["d"]),
             ];
 
             for (files, expected_keys) in steps {
@@ -592,28 +632,29 @@ fn key_changes_only_once_all_hosts_have_the_new_one() {
 /// host without data leaves that to the others for as long as they reach the store.
 #[test]
 fn host_without_data_polls_only_while_no_voter_can() {
+    let hosts_with_data = [LEADER, FOLLOWER, OTHER_FOLLOWER, SPARE];
     let host_without_data = SPARE + 1;
     let isolated = host_without_data + 1;
-    assert_passes_only_without_bug(StoreMutant::AlwaysWatching, &auto_recovering(3, 1), |run| {
+    let hosts_hide_store_outage = StoreMutant::AlwaysWatching;
+
+    assert_passes_only_without_bug(hosts_hide_store_outage, &auto_recovering(3, 1), |run| {
+        // The cluster already has its three voters and its spare, so the next host gets no data.
+        assert_eq!(run.next_host(), Some(host_without_data));
         run.add_host();
         run.run_for(30 * SECOND);
-        // Once the new host has settled, only the hosts with data poll the store.
+
         run.site.polls.clear();
         run.run_for(120 * SECOND);
 
-        assert_eq!(
-            Vec::from_iter(run.site.polls.keys().copied()),
-            [LEADER, FOLLOWER, OTHER_FOLLOWER, SPARE],
-            "{}",
-            run.log
-        );
+        let polling_hosts = Vec::from_iter(run.site.polls.keys().copied());
+        assert_eq!(polling_hosts, hosts_with_data, "{}", run.log);
 
         // An isolated host orders a restore while the hosts with data cannot reach the store. Only the host without
         // data can see the order and object.
         run.inject(FaultKind::Isolation, isolated, FOREVER);
         run.add_host();
         run.run_for(20 * SECOND);
-        run.inject_all(FaultKind::StoreOutage, LEADER..=SPARE, FOREVER);
+        run.inject_all(FaultKind::StoreOutage, hosts_with_data, FOREVER);
         let request = Request {
             replace: Some(run.record().cluster_id),
             force: true,
@@ -646,6 +687,7 @@ fn recovery_is_safe_among_random_faults() {
         ];
         let destroys_majority = seed % 2 == 1;
         if destroys_majority {
+            // The losses begin with the second random fault, so that they overlap it.
             let start = faults[1].at;
             let majority = 0..=setup.voters / 2;
             for host in majority {
@@ -668,16 +710,19 @@ fn recovery_is_safe_among_random_faults() {
         run.run_schedule(&faults);
 
         // These faults leave no proof that the data is gone, so no automatic recovery is required.
-        let is_unproven = faults
+        let is_loss_unproven = faults
             .iter()
             .any(|it| [FaultKind::HostLoss, FaultKind::Corruption].contains(&it.kind));
-        let has_data = run
+        let has_majority_with_data = run
             .run_until(2 * RECOVERY_LIMIT, |run| run.has_majority_of_data())
             .is_some();
         run.converge();
 
-        let result = ensure(has_data || is_unproven, "a majority has data again")
-            .and_then(|()| run.expect_no_violation());
+        let result = if has_majority_with_data || is_loss_unproven {
+            run.expect_no_violation()
+        } else {
+            Err("no majority has data, although every loss is proven".to_owned())
+        };
         if let Err(problem) = &result {
             eprintln!(
                 "seed {seed} fails: {problem}\n{setup:?}\n{}",
@@ -701,14 +746,16 @@ fn every_recovery_ends() {
         run.run_for(longest_temporary_fault);
 
         // The data is copied to export it and to unpack it, and each step can be repeated once on another host.
-        let limit = longest_temporary_fault + STALLED_RECOVERY_LIMIT + 4 * run.site.copy_time;
-        await_ending(run, limit).ok_or("the recovery has not ended")?;
+        let most_copies = 2 * 2;
+        let limit =
+            longest_temporary_fault + STALLED_RECOVERY_LIMIT + run.site.copy_time * most_copies;
+        await_commit_or_cancellation(run, limit).ok_or("the recovery has not ended")?;
 
         // Two more recoveries may follow: one that the faults have held back, and one after a lost restorer.
         run.end_lasting_faults();
         for _ in 0..2 {
             run.run_for(30 * SECOND);
-            await_ending(run, limit).ok_or("the next recovery has not ended")?;
+            await_commit_or_cancellation(run, limit).ok_or("the next recovery has not ended")?;
         }
         run.converge();
         run.expect_no_violation()
@@ -721,10 +768,11 @@ fn every_recovery_ends() {
         } else {
             Recovery::OnRequest
         };
+        let (random_setup, _) = random_case(*seed);
         let setup = Setup {
             kind: ServerKind::Etcd,
             recovery,
-            ..random_case(*seed).0
+            ..random_setup
         };
         let run = &mut Deployment::new(*seed, &setup);
         run.site.copy_time = SECOND * *[0, 3, 10, 30, 150].choose(rng).unwrap();

@@ -5,7 +5,7 @@ use chronik_rules::planner::Safeguard;
 
 use super::{
     directed::{FOREVER, SECOND, assert_passes_only_with, check},
-    expectations::{Checked, ensure},
+    expectations::{Checked, ensure, ensure_eq},
     roles::{FOLLOWER, FOUNDERS, LEADER, OTHER_FOLLOWER, SPARE},
 };
 use crate::world::deployment::{
@@ -126,15 +126,22 @@ fn single_voter_without_learners_grows_even_if_its_agent_restarts() {
         assert_passes_only_with(Safeguard::SecondVoter, &setup, |run| {
             // The single voter and the two waiting hosts settle first.
             run.run_for(30 * SECOND);
-            run.set_voters(3);
+            ensure_eq(run.voters(), [LEADER], "the voters")?;
+
+            let target_size = 3;
+            run.set_voters(target_size);
             run.expect_voters_unchanged_for(20 * SECOND)?;
             run.expect_no_violation()?;
 
             request_second_voter_with_one_retry(run)?;
 
-            // The simulator flags the suspended quorum, which the request has accepted.
-            let unsafe_change = run.oracle.violations.remove(&Property::SafeChange);
-            ensure(unsafe_change.is_some(), "the addition counts as unsafe")?;
+            // The operator has accepted the loss of quorum, so this one violation must not fail the scenario.
+            let suspended_quorum = run.oracle.violations.remove(&Property::SafeChange);
+            ensure(
+                suspended_quorum.is_some(),
+                "the addition suspends the quorum",
+            )?;
+
             run.expect_voters(&[LEADER, FOLLOWER, OTHER_FOLLOWER], LONG_TIMEOUT)
         });
     }
@@ -157,15 +164,22 @@ fn former_voter_without_a_number_becomes_the_second_voter() {
 
         // The single voter and the two waiting hosts settle first.
         run.run_for(30 * SECOND);
-        run.set_voters(3);
+        ensure_eq(run.voters(), [LEADER], "the voters")?;
+
+        let target_size = 3;
+        run.set_voters(target_size);
         run.expect_voters_unchanged_for(20 * SECOND)?;
         run.expect_no_violation()?;
 
         request_second_voter_with_one_retry(run)?;
 
-        // The simulator flags the suspended quorum, which the request has accepted.
-        let unsafe_change = run.oracle.violations.remove(&Property::SafeChange);
-        ensure(unsafe_change.is_some(), "the addition counts as unsafe")?;
+        // The operator has accepted the loss of quorum, so this one violation must not fail the scenario.
+        let suspended_quorum = run.oracle.violations.remove(&Property::SafeChange);
+        ensure(
+            suspended_quorum.is_some(),
+            "the addition suspends the quorum",
+        )?;
+
         run.expect_voters(&[LEADER, FOLLOWER, OTHER_FOLLOWER], LONG_TIMEOUT)
     });
 }

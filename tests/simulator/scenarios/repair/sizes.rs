@@ -5,7 +5,7 @@ use std::time::Duration;
 use chronik_rules::disaster_recovery::Request;
 
 use super::{
-    directed::{FOREVER, SECOND, check},
+    directed::{FOREVER, RELAUNCH_IN_A_SECOND, SECOND, check},
     expectations::{Checked, ensure, ensure_eq},
     recovery::{auto_recovering, expect_recovery},
     roles::{FOLLOWER, FOUNDERS, LEADER, NEWCOMER, OTHER_FOLLOWER},
@@ -17,7 +17,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 /// Terminates a voter, launches two hosts, and returns the one that joins first and the one that waits.
 fn lose_follower_and_launch_two_hosts(run: &mut Deployment) -> (usize, usize) {
     let other = NEWCOMER + 1;
-    run.inject(FaultKind::Termination, FOLLOWER, SECOND);
+    run.inject(FaultKind::Termination, FOLLOWER, RELAUNCH_IN_A_SECOND);
     run.add_host();
 
     run.run_until(MINUTE, |run| run.has_data(NEWCOMER) || run.has_data(other))
@@ -116,16 +116,22 @@ fn run_and_count_backups_without_overlap(
 /// Each backup takes seven minutes, although one is due every minute. Scheduled and requested ones must run in turn.
 #[test]
 fn long_backups_do_not_overlap() {
+    let backup_time = 7 * MINUTE;
     let scenario = |run: &mut Deployment| -> Checked {
-        run.inject_all(FaultKind::SlowBackups(420), FOUNDERS, FOREVER);
+        run.inject_all(
+            FaultKind::SlowBackups(backup_time.as_secs()),
+            FOUNDERS,
+            FOREVER,
+        );
 
-        let scheduled = run_and_count_backups_without_overlap(run, 10 * MINUTE)?;
+        let time_for_only_one = backup_time + 3 * MINUTE;
+        let scheduled = run_and_count_backups_without_overlap(run, time_for_only_one)?;
         ensure_eq(scheduled, 1, "scheduled backups")?;
 
         run.request_backup(FOLLOWER);
         run.request_backup(OTHER_FOLLOWER);
 
-        let requested = run_and_count_backups_without_overlap(run, 14 * MINUTE)?;
+        let requested = run_and_count_backups_without_overlap(run, 2 * backup_time)?;
         ensure_eq(requested, 2, "requested backups")?;
         for host in [FOLLOWER, OTHER_FOLLOWER] {
             let event = format!("n{host} begins a long backup");
@@ -160,11 +166,16 @@ fn backups_that_keep_hanging_are_taken_over() {
 #[test]
 fn backup_of_a_paused_agent_is_taken_over() {
     check(&auto_recovering(3, 0), |run| {
-        // The leader's backup would take 600 s, which outlasts the test.
-        run.inject(FaultKind::SlowBackups(600), LEADER, FOREVER);
+        let longer_than_the_test = 10 * MINUTE;
+        run.inject(
+            FaultKind::SlowBackups(longer_than_the_test.as_secs()),
+            LEADER,
+            FOREVER,
+        );
         run.expect_within(2 * MINUTE, "the leader begins a backup", |run| {
             run.backing_up() == [LEADER]
         })?;
+        // The other hosts learn of that backup, and so hold back their own.
         run.run_for(10 * SECOND);
 
         run.inject(FaultKind::AgentPause, LEADER, FOREVER);
@@ -193,7 +204,11 @@ fn slow_store_allows_a_recovery() {
         // Each read or write of the store's record takes 6 s.
         run.inject_all(FaultKind::SlowRecords(6), present_and_future_hosts, FOREVER);
 
-        run.inject_all(FaultKind::Termination, [LEADER, FOLLOWER], SECOND);
+        run.inject_all(
+            FaultKind::Termination,
+            [LEADER, FOLLOWER],
+            RELAUNCH_IN_A_SECOND,
+        );
 
         run.expect_within(3 * MINUTE, "a recovery is ordered", |run| {
             run.record().order.is_some()

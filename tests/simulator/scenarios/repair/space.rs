@@ -45,18 +45,20 @@ fn ten_quotas_are_written_and_compacted_without_an_alarm() {
     });
 }
 
+/// A defragmentation pauses a member to release the space that compaction has freed. Far below the quota of 2 GB, it
+/// must gain at least 100 MB and half of the file, and runs at most once an hour.
 #[test]
-fn small_or_frequent_gains_are_not_worth_a_pause() {
+fn routine_defragmentation_skips_small_or_frequent_gains() {
     check(&Setup::etcd(3, 0), |run| {
         // The cases build on each other: the third frees what the second has kept.
-        for (case, written, kept, total_defragmentations) in [
-            ("few bytes to gain", QUOTA / 25, 0, 0),
-            ("a small share to gain", QUOTA / 2, QUOTA / 3, 0),
-            ("a large gain", 0, 0, 1),
-            ("another one soon after", QUOTA / 2, 0, 1),
+        for (case, bytes_written, bytes_kept, total_defragmentations) in [
+            ("only 80 MB to gain", 80_000_000, 0, 0),
+            ("only a third to gain", QUOTA / 2, QUOTA / 3, 0),
+            ("the whole 1 GB to gain", 0, 0, 1),
+            ("1 GB again within the hour", QUOTA / 2, 0, 1),
         ] {
-            run.store_data(written);
-            run.compact(kept);
+            run.store_data(bytes_written);
+            run.compact(bytes_kept);
             run.run_for(70 * SECOND);
 
             for host in FOUNDERS {

@@ -136,6 +136,9 @@ fn needed_voter_gets_an_unsafe_turn_without_the_safeguard() {
     assert!(had_unsafe_turn, "{}", run.log);
 }
 
+/// Five voters reboot one at a time, each in its turn. The first never returns, so the spare replaces it once its turn
+/// has timed out. The next host must not reboot until an operator dismisses the failed turn, unless that safeguard is
+/// disabled.
 #[test]
 fn host_that_does_not_come_back_is_replaced_and_stops_the_rollout() {
     let leader = 0;
@@ -144,9 +147,13 @@ fn host_that_does_not_come_back_is_replaced_and_stops_the_rollout() {
     let fourth = 3;
     let fifth = 4;
     let spare = 5;
-    for disabled_safeguard in [None, Some(Safeguard::StoppedRollout)] {
+    for (disabled_safeguard, expects_second_reboot) in
+        [(None, false), (Some(Safeguard::StoppedRollout), true)]
+    {
         let mut run = deploy(Setup::etcd(5, 1), disabled_safeguard);
-        run.ask_to_reboot(lost, FaultKind::HostLoss, seconds(10));
+        let effect_of_reboot = FaultKind::HostLoss;
+        let new_host_after = seconds(10);
+        run.ask_to_reboot(lost, effect_of_reboot, new_host_after);
         run.run_for(seconds(30));
         run.ask_to_reboot(queued, FaultKind::Shutdown, seconds(10));
 
@@ -168,17 +175,16 @@ fn host_that_does_not_come_back_is_replaced_and_stops_the_rollout() {
             run.log
         );
 
-        // The queued host must still be waiting. It has rebooted only if the safeguard is disabled.
-        let has_continued = run.awaiting_reboot().is_empty();
+        let has_queued_host_rebooted = run.awaiting_reboot().is_empty();
         assert_eq!(
-            has_continued,
-            disabled_safeguard.is_some(),
+            has_queued_host_rebooted, expects_second_reboot,
             "{disabled_safeguard:?}\n{}",
             run.log
         );
 
         // An operator dismisses the failed turn on any host, which allows new requests.
-        run.dismiss(fourth, lost);
+        let operators_host = fourth;
+        run.dismiss(operators_host, lost);
         run.run_for(seconds(10));
         run.ask_to_reboot(queued, FaultKind::Shutdown, seconds(10));
         assert_all_reboots_finish_safely(&mut run);
@@ -262,9 +268,10 @@ fn host_that_comes_back_empty_is_rebuilt_and_the_rollout_continues() {
 
 /// A removal during the follower's turn to reboot would leave one running voter of two, and so no quorum.
 #[test]
-fn removal_of_another_voter_waits_for_the_turn() {
+fn voter_is_removed_only_after_another_has_finished_its_reboot() {
     let mut run = Deployment::new(1, &Setup::etcd(3, 0));
-    run.ask_to_reboot(FOLLOWER, FaultKind::Shutdown, seconds(30));
+    let reboot_time = seconds(30);
+    run.ask_to_reboot(FOLLOWER, FaultKind::Shutdown, reboot_time);
     run.run_until(seconds(30), |it| it.has_turn(FOLLOWER))
         .unwrap();
 
@@ -290,7 +297,7 @@ fn removal_of_another_voter_waits_for_the_turn() {
     );
 
     // The command is refused while a voter is down, so the operator repeats it after the reboot.
-    run.run_for(seconds(40));
+    run.run_for(reboot_time + seconds(10));
     run.inject(removal, OTHER_FOLLOWER, Duration::ZERO);
     let removed = run.expect_voters(&[LEADER, FOLLOWER], seconds(30));
     assert_eq!(removed, Ok(()), "{}", run.log);

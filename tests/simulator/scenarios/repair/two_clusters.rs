@@ -116,7 +116,7 @@ fn old_majority_that_has_seen_the_new_cluster_waits_through_its_restart() {
 /// server is back. Both clusters accept writes only if the launchers stop checking (`NoLookout`), or cannot recognise
 /// the successor by its cluster id (`NoLineage`).
 #[test]
-fn old_majority_that_started_alone_stops_when_the_new_cluster_appears() {
+fn old_majority_that_started_alone_causes_no_lasting_split_brain() {
     for (mutant, expects_split_brain) in [
         (None, false),
         (Some(Mutant::NoLookout), true),
@@ -125,10 +125,13 @@ fn old_majority_that_started_alone_stops_when_the_new_cluster_appears() {
         let mut run = deploy_three_voters(SEED, Recovery::WithoutStore, mutant);
         power_off_majority_and_recover_on_survivor(&mut run);
 
-        // The old hosts return without agents while the recovered server is down.
-        run.inject(FaultKind::ServerStop, SURVIVOR, 50 * SECOND);
+        // The old hosts regain power 5 s from now, without agents, while the recovered server is down.
+        let survivor_downtime = 50 * SECOND;
+        run.inject(FaultKind::ServerStop, SURVIVOR, survivor_downtime);
         inject_on_old_majority(&mut run, FaultKind::BrokenAgent, FOREVER);
-        run.run_for(90 * SECOND);
+
+        // It counts as a split brain if both clusters still accept writes 30 s after they can reach each other.
+        run.run_for(survivor_downtime + 40 * SECOND);
 
         assert_eq!(
             had_split_brain(&run),
@@ -256,39 +259,53 @@ fn no_recovery_begins_while_a_majority_runs_without_agents() {
     }
 }
 
+/// Two of three voters regain power 10 s after a recovery is requested on the third.
 #[test]
 fn returning_majority_cancels_a_pending_recovery() {
-    for mutant in [None, Some(Mutant::NoCancellation)] {
-        let mut run = deploy_three_voters(SEED, Recovery::WithoutStore, mutant);
-        inject_on_old_majority(
-            &mut run,
-            FaultKind::PowerCut,
-            FAILURE_DETECTION_TIME + 10 * SECOND,
-        );
-        run.run_for(FAILURE_DETECTION_TIME);
+    let mut run = deploy_three_voters(SEED, Recovery::WithoutStore, NO_MUTANT);
+    inject_on_old_majority(
+        &mut run,
+        FaultKind::PowerCut,
+        FAILURE_DETECTION_TIME + 10 * SECOND,
+    );
+    run.run_for(FAILURE_DETECTION_TIME);
 
-        // The recovery cannot proceed while the survivor's launcher is stopped, and the majority returns meanwhile.
-        run.recover(SURVIVOR).unwrap();
-        run.inject(FaultKind::ServerStop, SURVIVOR, 60 * SECOND);
-        run.run_for(55 * SECOND);
+    // The recovery cannot proceed while the survivor's launcher is stopped, and the majority returns meanwhile.
+    run.recover(SURVIVOR).unwrap();
+    run.inject(FaultKind::ServerStop, SURVIVOR, 60 * SECOND);
+    run.run_for(55 * SECOND);
 
-        // The old majority serves again, unless the mutant keeps the recovery pending.
-        assert_eq!(
-            run.working_voters() == OLD_MAJORITY,
-            mutant.is_none(),
-            "{mutant:?}\n{}",
-            run.describe()
-        );
+    assert_eq!(run.working_voters(), OLD_MAJORITY, "{}", run.describe());
 
-        // The launcher starts again, and carries out the recovery unless that was cancelled.
-        run.run_for(60 * SECOND);
-        assert_eq!(
-            run.log.contains("as a new cluster"),
-            mutant.is_some(),
-            "{mutant:?}\n{}",
-            run.describe()
-        );
-    }
+    // The launcher starts again, and would carry out a pending recovery.
+    run.run_for(60 * SECOND);
+    let has_recovered = run.log.contains("installs its own data as a new cluster");
+    assert!(!has_recovered, "{}", run.describe());
+}
+
+/// Two of three voters regain power 10 s after a recovery is requested on the third. The injected bug keeps that
+/// recovery pending, so they do not resume, and it is carried out.
+#[test]
+fn recovery_that_is_never_cancelled_replaces_a_returning_majority() {
+    let mut run = deploy_three_voters(SEED, Recovery::WithoutStore, Some(Mutant::NoCancellation));
+    inject_on_old_majority(
+        &mut run,
+        FaultKind::PowerCut,
+        FAILURE_DETECTION_TIME + 10 * SECOND,
+    );
+    run.run_for(FAILURE_DETECTION_TIME);
+
+    // The recovery cannot proceed while the survivor's launcher is stopped, and the majority returns meanwhile.
+    run.recover(SURVIVOR).unwrap();
+    run.inject(FaultKind::ServerStop, SURVIVOR, 60 * SECOND);
+    run.run_for(55 * SECOND);
+
+    assert_ne!(run.working_voters(), OLD_MAJORITY, "{}", run.describe());
+
+    // The launcher starts again, and would carry out a pending recovery.
+    run.run_for(60 * SECOND);
+    let has_recovered = run.log.contains("installs its own data as a new cluster");
+    assert!(has_recovered, "{}", run.describe());
 }
 
 #[test]

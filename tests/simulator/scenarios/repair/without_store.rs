@@ -17,51 +17,61 @@ fn deploy(recovery: Recovery) -> Deployment {
     )
 }
 
-/// An operator recovers the cluster on an isolated voter, while the other two still run the old one. The mutant ignores
-/// the order to stop a server, so its old hosts neither stop nor join.
+/// An operator recovers the cluster on an isolated voter, while the other two still run the old one.
 #[test]
 fn old_majority_stops_on_the_first_contact_and_later_joins() {
-    for mutant in [None, Some(Mutant::UnsupervisedServers)] {
-        let mut run = deploy(Recovery::WithoutStore);
-        run.operator.mutant = mutant;
-        run.inject(FaultKind::Isolation, SURVIVOR, 80 * SECOND);
-        run.run_for(60 * SECOND);
+    let mut run = deploy(Recovery::WithoutStore);
+    let partition = 80 * SECOND;
+    let until_recovery = 60 * SECOND;
+    run.inject(FaultKind::Isolation, SURVIVOR, partition);
+    run.run_for(until_recovery);
 
-        // The replaced servers keep running while the partition lasts.
-        run.recover(SURVIVOR).unwrap();
-        run.run_for(19 * SECOND);
-        assert_eq!(
-            run.replaced_servers(),
-            OLD_MAJORITY,
-            "{mutant:?}\n{}",
-            run.describe()
-        );
+    run.recover(SURVIVOR).unwrap();
+    run.run_for(partition - until_recovery - SECOND);
+    let running_old_cluster = run.replaced_servers();
+    assert_eq!(running_old_cluster, OLD_MAJORITY, "{}", run.describe());
 
-        // The partition ends a second from now.
-        run.run_for(30 * SECOND);
-        let have_stopped = run.replaced_servers().is_empty();
-        assert_eq!(
-            have_stopped,
-            mutant.is_none(),
-            "{mutant:?}\n{}",
-            run.describe()
-        );
+    // The partition ends a second from now.
+    run.run_for(30 * SECOND);
+    let running_old_cluster = run.replaced_servers();
+    assert!(running_old_cluster.is_empty(), "{}", run.describe());
 
-        // The old hosts join the recovered cluster.
-        run.run_for(120 * SECOND);
-        assert_eq!(
-            run.is_complete(),
-            mutant.is_none(),
-            "{mutant:?}\n{}",
-            run.describe()
-        );
-    }
+    run.run_for(120 * SECOND);
+    let has_three_healthy_voters = run.is_complete();
+    assert!(has_three_healthy_voters, "{}", run.describe());
+}
+
+/// An operator recovers the cluster on an isolated voter. With the injected bug, nothing stops the other two servers,
+/// so the old cluster outlasts the partition.
+#[test]
+fn old_majority_that_ignores_the_order_to_stop_does_not_join() {
+    let mut run = deploy(Recovery::WithoutStore);
+    run.operator.mutant = Some(Mutant::UnsupervisedServers);
+    let partition = 80 * SECOND;
+    let until_recovery = 60 * SECOND;
+    run.inject(FaultKind::Isolation, SURVIVOR, partition);
+    run.run_for(until_recovery);
+
+    run.recover(SURVIVOR).unwrap();
+    run.run_for(partition - until_recovery - SECOND);
+    let running_old_cluster = run.replaced_servers();
+    assert_eq!(running_old_cluster, OLD_MAJORITY, "{}", run.describe());
+
+    // The partition ends a second from now.
+    run.run_for(30 * SECOND);
+    let running_old_cluster = run.replaced_servers();
+    assert!(!running_old_cluster.is_empty(), "{}", run.describe());
+
+    run.run_for(120 * SECOND);
+    let has_three_healthy_voters = run.is_complete();
+    assert!(!has_three_healthy_voters, "{}", run.describe());
 }
 
 /// An operator recovers the cluster on a voter that reaches neither its peers nor the store. The partition never ends,
 /// so the old majority can learn of that only from the store, whose record gains a generation for each recovery.
 #[test]
 fn recovery_is_recorded_once_the_store_returns_and_stops_the_old_majority() {
+    let recorded_recoveries = |run: &Deployment| run.record().generations.len() - 1;
     let mut run = deploy(Recovery::Automatic);
     run.inject(FaultKind::Isolation, SURVIVOR, FOREVER);
     run.inject(FaultKind::StoreOutage, SURVIVOR, 90 * SECOND);
@@ -70,14 +80,17 @@ fn recovery_is_recorded_once_the_store_returns_and_stops_the_old_majority() {
     // The store does not know of the recovery, so the replaced servers keep running.
     run.recover(SURVIVOR).unwrap();
     run.run_for(25 * SECOND);
-    assert_eq!(run.replaced_servers(), OLD_MAJORITY, "{}", run.describe());
-    assert_eq!(run.record().generations.len(), 1, "{}", run.describe());
+    let running_old_cluster = run.replaced_servers();
+    assert_eq!(running_old_cluster, OLD_MAJORITY, "{}", run.describe());
+    assert_eq!(recorded_recoveries(&run), 0, "{}", run.describe());
 
-    // The outage of the store ends.
+    // The outage of the store ends 5 s from now.
     run.run_for(30 * SECOND);
-    assert!(run.replaced_servers().is_empty(), "{}", run.describe());
-    assert_eq!(run.record().generations.len(), 2, "{}", run.describe());
-    assert!(run.backup_state(SURVIVOR).conflict.is_none());
+    let running_old_cluster = run.replaced_servers();
+    assert!(running_old_cluster.is_empty(), "{}", run.describe());
+    assert_eq!(recorded_recoveries(&run), 1, "{}", run.describe());
+    let foreign_owner_of_store = run.backup_state(SURVIVOR).conflict;
+    assert_eq!(foreign_owner_of_store, None);
 }
 
 #[test]

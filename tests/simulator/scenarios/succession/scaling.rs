@@ -313,23 +313,23 @@ fn hosts_that_never_met_the_voters_start_a_new_list() {
     for seed in seeds() {
         let mut group = Group::with_three_voters(seed);
 
-        // The founders hand their votes to these three successors.
-        let successors = group.launch(3);
+        // The founders hand their votes to three other hosts, so the voters differ from those of the bootstrap.
+        let voters = group.launch(3);
         group.stop_gracefully(&FOUNDERS);
         group.terminate(&FOUNDERS);
         let [witness] = group.launch(1).try_into().unwrap();
+        let [host_without_agent] = group.launch(1).try_into().unwrap();
 
-        // The voters are terminated. The witness restarts, so it tells the new hosts only what it has on disk. The
-        // stopped host still exists, which prevents a new list.
-        let [stopped] = group.launch(1).try_into().unwrap();
-        group.terminate(&successors);
-        group.power_off(&[witness, stopped]);
+        group.terminate(&voters);
+        group.power_off(&[witness, host_without_agent]);
+        // After its restart, the witness tells the new hosts only what it has on disk.
         group.power_on(witness);
-        group.launch(3);
+        let new_hosts = group.launch(3);
         group.assert_stays_without_quorum();
 
-        // This removes the obstacle. The witness goes too, so that no remaining host has ever met the voters.
-        group.terminate(&[witness, stopped]);
+        // Afterwards, every host has a live agent, and none has ever met the voters.
+        group.terminate(&[witness, host_without_agent]);
+        assert_eq!(group.cluster.hosts, new_hosts, "seed {seed}");
         group.assert_reaches_full_quorum();
     }
 }

@@ -6,7 +6,10 @@ use std::time::Duration;
 use chronik_rules::disaster_recovery::Request;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 
-use super::super::expectations::{Checked, ensure};
+use super::super::{
+    directed::RELAUNCH_IN_A_SECOND,
+    expectations::{Checked, ensure},
+};
 use super::{
     FAILURE_DETECTION_TIME, FOREVER, NO_MUTANT, OLD_MAJORITY, SECOND, SEED, SEEDS, SURVIVOR,
     deploy_three_voters, force_recovery, has_installed_recovered_data, inject_on_old_majority,
@@ -29,27 +32,46 @@ fn namesake_does_not_stop_an_intact_majority() {
     // The rotated namesake also has its own CA, which it has rotated recently.
     for neighbour in [Neighbour::Namesake, Neighbour::RotatedNamesake] {
         for fault in [FaultKind::ServerStop, FaultKind::BrokenAgent] {
-            // The mutant takes any cluster with a voter's name for a recovered one, and so loses the majority.
-            for mutant in [None, Some(Mutant::TrustedNames)] {
-                let mut run = deploy_three_voters(SEED, Recovery::WithoutStore, mutant);
-                run.inject(FaultKind::HostLoss, LOST, FOREVER);
-                run.reuse_address(LOST, neighbour);
-                run.run_for(5 * SECOND);
+            let mut run = deploy_three_voters(SEED, Recovery::WithoutStore, NO_MUTANT);
+            run.inject(FaultKind::HostLoss, LOST, FOREVER);
+            run.reuse_address(LOST, neighbour);
+            run.run_for(5 * SECOND);
 
-                // The fault makes this host's launcher check what answers at the other voters' addresses.
-                run.inject(fault, SECOND_VOTER, 30 * SECOND);
-                run.run_for(30 * SECOND);
+            // The fault makes this host's launcher check what answers at the other voters' addresses.
+            run.inject(fault, SECOND_VOTER, 30 * SECOND);
+            run.run_for(30 * SECOND);
 
-                let majority_works =
-                    run.run_until(USUAL_TIME_LIMIT, |it| it.working_voters().len() == 2);
-                let is_undisturbed = majority_works.is_some() && !has_launcher_stopped_server(&run);
-                assert_eq!(
-                    is_undisturbed,
-                    mutant.is_none(),
-                    "{neighbour:?}, {fault:?}, {mutant:?}\n{}",
-                    run.describe()
-                );
-            }
+            let majority_works =
+                run.run_until(USUAL_TIME_LIMIT, |it| it.working_voters().len() == 2);
+            let case = format!("{neighbour:?}, {fault:?}\n{}", run.describe());
+            assert!(majority_works.is_some(), "{case}");
+            assert!(!has_launcher_stopped_server(&run), "{case}");
+        }
+    }
+}
+
+/// Another deployment's etcd (a namesake) takes a lost voter's address and name. With the injected bug, a launcher
+/// takes it for a recovered cluster, and so stops or holds back its own server.
+#[test]
+fn launcher_that_trusts_names_lets_a_namesake_disrupt_the_majority() {
+    // The rotated namesake also has its own CA, which it has rotated recently.
+    for neighbour in [Neighbour::Namesake, Neighbour::RotatedNamesake] {
+        for fault in [FaultKind::ServerStop, FaultKind::BrokenAgent] {
+            let mut run =
+                deploy_three_voters(SEED, Recovery::WithoutStore, Some(Mutant::TrustedNames));
+            run.inject(FaultKind::HostLoss, LOST, FOREVER);
+            run.reuse_address(LOST, neighbour);
+            run.run_for(5 * SECOND);
+
+            // The fault makes this host's launcher check what answers at the other voters' addresses.
+            run.inject(fault, SECOND_VOTER, 30 * SECOND);
+            run.run_for(30 * SECOND);
+
+            let majority_works =
+                run.run_until(USUAL_TIME_LIMIT, |it| it.working_voters().len() == 2);
+            let case = format!("{neighbour:?}, {fault:?}\n{}", run.describe());
+            let is_disrupted = majority_works.is_none() || has_launcher_stopped_server(&run);
+            assert!(is_disrupted, "{case}");
         }
     }
 }
@@ -81,8 +103,7 @@ fn lost_voter_is_replaced_although_a_program_answers_at_its_address() {
     for (mutant, expects_replacement) in [(None, true), (Some(Mutant::NoAcknowledgements), false)] {
         let mut run = deploy_three_voters(SEED, Recovery::WithoutStore, mutant);
 
-        // A new host is launched a second after the loss.
-        run.inject(FaultKind::HostLoss, LOST, SECOND);
+        run.inject(FaultKind::HostLoss, LOST, RELAUNCH_IN_A_SECOND);
         run.reuse_address(LOST, Neighbour::Program);
         run.run_for(SECOND);
 
@@ -110,8 +131,7 @@ fn termination_outranks_any_answer_in_a_repair() {
             Some(Mutant::NoAcknowledgements),
         );
 
-        // A new host is launched a second after the loss.
-        run.inject(FaultKind::Termination, LOST, SECOND);
+        run.inject(FaultKind::Termination, LOST, RELAUNCH_IN_A_SECOND);
         run.reuse_address(LOST, neighbour);
         run.run_for(SECOND);
 
@@ -252,6 +272,7 @@ fn reused_address_delays_no_replacement_recovery_or_restart() {
                 terminate_majority_and_expect_recovery(&mut run, neighbour, new_hosts_after)
             }
             _ => {
+                // The two remaining voters must work again after each of two temporary faults.
                 lose_third_voter_and_reuse_address(&mut run, neighbour);
                 let faults = [
                     FaultKind::ServerStop,
@@ -262,12 +283,8 @@ fn reused_address_delays_no_replacement_recovery_or_restart() {
                 (0..2).try_for_each(|_| {
                     let host = *[SURVIVOR, SECOND_VOTER].choose(rng).unwrap();
                     let fault = *faults.choose(rng).unwrap();
-                    inject_and_expect_majority_to_work(
-                        &mut run,
-                        host,
-                        fault,
-                        SECOND * rng.random_range(1..45),
-                    )
+                    let lasts = SECOND * rng.random_range(1..45);
+                    inject_and_expect_majority_to_work(&mut run, host, fault, lasts)
                 })
             }
         };
