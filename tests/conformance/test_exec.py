@@ -112,7 +112,7 @@ def test_help_example_is_refused_until_the_agents_get_their_server_flag(new_clus
     cluster = new_cluster("etcd")
     cluster.agent_flags = ""
     hosts = [cluster.add_host() for _ in range(3)]
-    (example,) = examples(hosts[0], "exec")
+    (example,) = [command for command in examples(hosts[0], "exec") if "-- etcd" in command]
     for host in hosts:
         host.commands["server"] = example
         host.edit("agent", "--server etcd", "")
