@@ -276,6 +276,8 @@ def test_majority_behind_a_partition_cancels_a_request(cluster):
 def test_replaced_majority_stops_when_it_reaches_the_new_cluster(cluster):
     *majority, isolated = cluster.bootstrap()
     wait_until_recorded(cluster.hosts, "node")
+    # `exec` asks every 2 s. If it has never seen the recovered voter, it leaves the old data to an operator.
+    consistently(lambda: isolated.run(FIND_ETCD).ok, 6)
     cluster.kind.write(isolated, 1)
     for host in majority:
         host.check(f"mount -t tmpfs -o ro tmpfs {cluster.dir}/store")
