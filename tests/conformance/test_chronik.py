@@ -41,6 +41,12 @@ class Double:
         nodes = sorted(self.cluster.bootstrap(), key=node_id)
         eventually(lambda: self.post(nodes[0], "topics", {"names": ["events"], "partitions": 6}))
         self.write(nodes[0])
+
+        # Chronik acknowledges two copies, and its own failover may choose the third replica before that has fetched.
+        partitions = " ".join(f"/var/lib/chronik/wal/events/{partition}.json" for partition in range(6))
+        for node in nodes:
+            eventually(lambda node=node: node.check(f"ls {partitions}"))
+
         self.wait_for_tolerance(nodes[0], 1, "degraded" if "--voters 5" in self.cluster.agent_flags else "healthy")
         return nodes
 
