@@ -256,11 +256,15 @@ mod tests {
     }
 
     #[test]
-    fn accepts_only_tcp_or_an_http_path() {
+    fn accepts_only_well_formed_tcp_http_and_https_checks() {
         for (text, shown) in [
             ("a=tcp", "a=tcp"),
             ("a=http", "a=http:/"),
             ("a=http:/x?y=1,2", "a=http:/x?y=1,2"),
+            (
+                "a=https:/x server_name=web ca_file=/a",
+                "a=https:/x ca_file=/a server_name=web",
+            ),
         ] {
             assert_eq!(
                 text.parse::<EndpointCheck>().unwrap().to_string(),
@@ -269,22 +273,25 @@ mod tests {
             );
         }
 
-        for text in [
-            "a",
-            "=tcp",
-            "a=udp",
-            "a=https://host/x",
-            "a=https:/x verify=no",
-            "a=https:/x ca_file=",
-            "a=https:/x ca_file=/a ca_file=/b",
-            "a=https:/x server_name=web:443",
-            "a=http:/x ca_file=/a",
-            "a=http://host/x",
-            "a=http:x",
-            "a=http:/x y",
-            "a=http:/\r\nX",
+        for (text, mistake) in [
+            ("a", "no method"),
+            ("=tcp", "no endpoint"),
+            ("a=udp", "an unknown method"),
+            ("a=https://host/x", "a URL instead of a path"),
+            ("a=https:/x verify=no", "an unknown option"),
+            ("a=https:/x ca_file=", "an empty option"),
+            ("a=https:/x ca_file=/a ca_file=/b", "a repeated option"),
+            ("a=https:/x server_name=web:443", "a port in the name"),
+            ("a=http:/x ca_file=/a", "a TLS option without TLS"),
+            ("a=http://host/x", "a URL instead of a path"),
+            ("a=http:x", "a relative path"),
+            ("a=http:/x y", "a space in the path"),
+            ("a=http:/\r\nX", "a line break in the path"),
         ] {
-            assert!(text.parse::<EndpointCheck>().is_err(), "{text}");
+            assert!(
+                text.parse::<EndpointCheck>().is_err(),
+                "{text} has {mistake}"
+            );
         }
     }
 }

@@ -592,7 +592,11 @@ fn prints_man_pages() {
         assert!(page.contains(&format!(".SH {section}\n")), "{section}");
     }
 
-    assert!(run(["man", "wait"]).stdout.contains("wait"));
+    assert!(
+        run(["man", "wait"])
+            .stdout
+            .contains(".TH chronik-agent-wait 1")
+    );
 
     let expected =
         "chronik-agent: unknown command `nothing`: `chronik-agent --help` lists the commands\n";

@@ -37,6 +37,7 @@ pub(crate) fn form_cluster(
     (world, nodes)
 }
 
+/// `add_hosts` gives every host one address to join: that of the first.
 #[test]
 fn clusters_of_any_size_form_via_one_seed_despite_loss() {
     for count in [1, 2, 3, 5, 10, 50] {

@@ -66,7 +66,8 @@ fn spare_without_host_or_agent_does_not_delay_a_rebuild() {
     }
 }
 
-/// The useless spare holds etcd's only learner slot, which the newcomer needs.
+/// The useless spare holds etcd's only learner slot, which the newcomer needs. The operator replaces a dead
+/// voter in one case, and a live one in the other. Both end within 65 s, before the 90 s repair timeout frees the slot.
 #[test]
 fn dead_or_orphaned_spare_does_not_delay_a_requested_replacement() {
     let newcomer = SPARE + 1;

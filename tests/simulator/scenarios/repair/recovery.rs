@@ -95,7 +95,7 @@ fn long_partition_starts_no_recovery() {
 }
 
 #[test]
-fn voter_that_the_store_missed_is_restored_once_the_store_is_back() {
+fn cluster_is_recovered_from_an_unrecorded_voter_once_the_store_is_back() {
     check(&auto_recovering(3, 0), |run| {
         // The newcomer becomes a voter while no host can record that.
         let present_and_future_hosts = 0..6;
@@ -207,7 +207,7 @@ fn spare_takes_over_from_a_restorer_that_is_lost_at_any_step() {
 /// The last voter recovers the cluster, and is terminated while a new host is still copying from it. The second
 /// recovery must use a backup instead of that unfinished copy.
 #[test]
-fn learner_that_has_copied_nothing_from_a_lost_restorer_is_not_restored() {
+fn cluster_is_not_recovered_from_a_learners_unfinished_copy() {
     let restorer = OTHER_FOLLOWER;
     let slow_copies = Setup {
         snapshot_time: 20 * SECOND,
@@ -224,7 +224,7 @@ fn learner_that_has_copied_nothing_from_a_lost_restorer_is_not_restored() {
             run.record().last_recovery.is_some()
         })?;
 
-        // The restorer can store no backup of the recovered cluster.
+        // The restorer can store no backup of the recovered cluster, so the only backups predate the first recovery.
         run.inject(FaultKind::StoreOutage, restorer, FOREVER);
         run.expect_within(RECOVERY_LIMIT, "a new host begins to copy", |run| {
             run.has_data(NEWCOMER) || run.has_data(NEWCOMER + 1)

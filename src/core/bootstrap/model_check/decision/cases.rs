@@ -47,7 +47,7 @@ const NEVER_REPORTING_SERVERS: &str = "UUU";
 
 // The values of `Instance::atomic_check`.
 const ATOMIC_EMPTY_CHECK: bool = true;
-const TWO_ROUND_EMPTY_CHECK: bool = false;
+const TWO_ROUNDS_AS_IN_PRODUCTION: bool = false;
 
 /// Explores every order of events. Prints and returns the trace of the first violation of a safety property.
 fn find_safety_violation(instance: Instance) -> Option<String> {
@@ -104,7 +104,7 @@ fn same_kind_servers_lose_no_write_and_elect_one_leader_per_term() {
         ASK_FIRST_SERVERS,
         FIXED_ID_SERVERS,
     ] {
-        for atomic_check in [ATOMIC_EMPTY_CHECK, TWO_ROUND_EMPTY_CHECK] {
+        for atomic_check in [ATOMIC_EMPTY_CHECK, TWO_ROUNDS_AS_IN_PRODUCTION] {
             let model = Instance {
                 atomic_check,
                 ..Instance::of(kinds)
@@ -184,7 +184,7 @@ fn outcomes_before_first_write_match_reference_model() {
         (POLLING_SERVERS, ATOMIC_EMPTY_CHECK, reference_for_polling),
         (
             POLLING_SERVERS,
-            TWO_ROUND_EMPTY_CHECK,
+            TWO_ROUNDS_AS_IN_PRODUCTION,
             recorded_for_two_rounds,
         ),
     ] {
@@ -266,7 +266,7 @@ fn server_is_stranded_if_waiting_pollers_are_invisible() {
 #[test]
 fn server_is_stranded_if_another_starts_during_its_empty_check() {
     let mut explorer = explore_and_assert_safe(EXEC_SERVERS, |instance| {
-        instance.atomic_check = TWO_ROUND_EMPTY_CHECK;
+        instance.atomic_check = TWO_ROUNDS_AS_IN_PRODUCTION;
         instance.holds_starts = false;
     });
 
@@ -362,12 +362,13 @@ fn catches_anonymous_read_that_hides_start() {
     }
 }
 
-/// A server can start on the response to its heartbeat. Unless that is recorded, it bootstraps again after a wipe.
+/// A server can start on the response to its heartbeat. Unless its agent records that, it bootstraps again after a disk
+/// wipe, which is one of the events that the search tries.
 #[test]
 fn catches_unrecorded_heartbeat_response() {
     let model = Instance {
         mutant: Some(Mutant::IgnoresHeartbeat),
-        atomic_check: TWO_ROUND_EMPTY_CHECK,
+        atomic_check: TWO_ROUNDS_AS_IN_PRODUCTION,
         ..Instance::of(HEARTBEAT_SERVERS)
     };
 
@@ -382,7 +383,7 @@ fn catches_empty_start_on_decision_made_before_data_loss() {
     for kinds in [EXEC_SERVERS, POLLING_SERVERS] {
         let model = Instance {
             mutant: Some(Mutant::StartsAfterDataLoss),
-            atomic_check: TWO_ROUND_EMPTY_CHECK,
+            atomic_check: TWO_ROUNDS_AS_IN_PRODUCTION,
             ..Instance::of(kinds)
         };
 
@@ -397,7 +398,7 @@ fn catches_empty_start_on_decision_made_before_data_loss() {
 fn catches_single_round_empty_data_check() {
     let model = Instance {
         mutant: Some(Mutant::OneRound),
-        atomic_check: TWO_ROUND_EMPTY_CHECK,
+        atomic_check: TWO_ROUNDS_AS_IN_PRODUCTION,
         ..Instance::of(EXEC_SERVERS)
     };
 
@@ -425,7 +426,7 @@ fn catches_reused_empty_data_check() {
 fn catches_decision_returned_before_it_is_persisted() {
     let model = Instance {
         mutant: Some(Mutant::PersistsDecisionLate),
-        atomic_check: TWO_ROUND_EMPTY_CHECK,
+        atomic_check: TWO_ROUNDS_AS_IN_PRODUCTION,
         ..Instance::of(POLLING_SERVERS)
     };
 
@@ -439,7 +440,7 @@ fn catches_decision_returned_before_it_is_persisted() {
 fn catches_server_started_before_start_is_persisted() {
     let model = Instance {
         mutant: Some(Mutant::PersistsStartLate),
-        atomic_check: TWO_ROUND_EMPTY_CHECK,
+        atomic_check: TWO_ROUNDS_AS_IN_PRODUCTION,
         ..Instance::of(EXEC_SERVERS)
     };
 
@@ -453,7 +454,7 @@ fn catches_server_started_before_start_is_persisted() {
 fn catches_reported_data_that_is_not_persisted() {
     let model = Instance {
         mutant: Some(Mutant::IgnoresData),
-        atomic_check: TWO_ROUND_EMPTY_CHECK,
+        atomic_check: TWO_ROUNDS_AS_IN_PRODUCTION,
         ..Instance::of(FIXED_ID_SERVERS)
     };
 
@@ -467,7 +468,7 @@ fn catches_reported_data_that_is_not_persisted() {
 fn catches_unchecked_server_assumed_empty() {
     let model = Instance {
         mutant: Some(Mutant::AssumesUncheckedIsEmpty),
-        atomic_check: TWO_ROUND_EMPTY_CHECK,
+        atomic_check: TWO_ROUNDS_AS_IN_PRODUCTION,
         ..Instance::of(EXEC_SERVERS)
     };
 
@@ -524,7 +525,7 @@ fn catches_bootstrap_on_passed_check_after_cluster_is_established() {
 fn server_id_that_survives_data_loss_is_unsafe() {
     let model = Instance {
         mutant: None,
-        atomic_check: TWO_ROUND_EMPTY_CHECK,
+        atomic_check: TWO_ROUNDS_AS_IN_PRODUCTION,
         ..Instance::of(FIXED_ID_LATE_REPORTING_SERVERS)
     };
 
@@ -540,7 +541,7 @@ fn server_id_that_survives_data_loss_is_unsafe() {
 fn disk_loss_before_first_report_is_undetectable() {
     let model = Instance {
         mutant: None,
-        atomic_check: TWO_ROUND_EMPTY_CHECK,
+        atomic_check: TWO_ROUNDS_AS_IN_PRODUCTION,
         ..Instance::of(LATE_REPORTING_SERVERS)
     };
 
@@ -554,7 +555,7 @@ fn disk_loss_before_first_report_is_undetectable() {
 fn disk_loss_of_server_that_never_reports_is_undetectable() {
     let model = Instance {
         mutant: None,
-        atomic_check: TWO_ROUND_EMPTY_CHECK,
+        atomic_check: TWO_ROUNDS_AS_IN_PRODUCTION,
         ..Instance::of(NEVER_REPORTING_SERVERS)
     };
 
