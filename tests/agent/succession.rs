@@ -130,7 +130,7 @@ fn leave_for_good_warns_only_if_it_ends_the_quorum() {
     let harmful = run_cli_on(&second, "leave --for-good");
     assert_eq!(
         harmful.stderr,
-        "warning: a quorum needs 2 hosts, and this leaves 1: start another host\n"
+        "warning: this ends the quorum, unless a waiting host takes the vote: check the status on another host\n"
     );
     assert_eq!(harmful.code, 0);
 }

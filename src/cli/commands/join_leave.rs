@@ -63,7 +63,7 @@ pub struct LeaveArgs {
     /// Remove the local server from the server cluster before stopping
     ///
     /// The agent stops only once the server has been removed. Use this to decommission a host, never for a rolling
-    /// restart. Without a server, this is a plain leave: a voter counts as missing until another host takes its vote.
+    /// restart. With --replace-voters, this is a plain leave. Any other agent without a server refuses it.
     #[arg(long)]
     for_good: bool,
     /// Remove the local server only if its StatefulSet is being scaled down, and keep the agent running
@@ -164,27 +164,23 @@ pub(crate) async fn leave(
     Ok(Outcome::Done)
 }
 
-/// Warns if too few hosts remain for the quorum of a cluster without a server, whose list of voters never shrinks.
+/// Warns if `leaver` has a vote that the quorum needs. This is for a cluster without a server, whose list of voters never shrinks.
 async fn warn_of_quorum_loss(
     client: &Client,
     leaver: NodeId,
     output: &mut Output<'_>,
 ) -> Result<(), CliError> {
     let quorum: api::Quorum = client.get_json("/v1/quorum").await?;
-    let hosts: api::Members = client
-        .get_json("/v1/members?status=alive&role=server")
-        .await?;
-    let remaining = hosts
-        .members
+    let voters = client.peek_bootstrap().await?.voters;
+    let is_voter = voters
         .iter()
-        .filter(|host| host.id != leaver)
-        .count();
+        .flatten()
+        .any(|voter| voter.id == Some(leaver));
 
-    if remaining < quorum.required {
+    if is_voter && quorum.voters_alive == quorum.required {
         writeln!(
             output.err,
-            "warning: a quorum needs {} hosts, and this leaves {remaining}: start another host",
-            quorum.required
+            "warning: this ends the quorum, unless a waiting host takes the vote: check the status on another host"
         )?;
     }
     Ok(())

@@ -114,7 +114,7 @@ pub(super) fn override_advice(situation: &Situation<'_>, cluster: &Cluster) -> O
     let place = if facts.has_key() {
         ""
     } else {
-        " on each of those hosts"
+        " on each of these founders"
     };
     Some(Advice::Text(format!(
         "only if this persists, and you have verified that they are permanently gone, run \
