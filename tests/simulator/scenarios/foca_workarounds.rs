@@ -640,7 +640,7 @@ fn additional_tests_listed_for_each_workaround_exist() {
     let listed_tests: Vec<_> = header
         .filter_map(|line| line.trim_start().strip_prefix("- "))
         .collect();
-    let bullets_in_header = 20;
+    let bullets_in_header = 21;
     assert_eq!(
         listed_tests.len(),
         bullets_in_header,
