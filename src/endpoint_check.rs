@@ -261,6 +261,7 @@ mod tests {
             ("a=tcp", "a=tcp"),
             ("a=http", "a=http:/"),
             ("a=http:/x?y=1,2", "a=http:/x?y=1,2"),
+            #[cfg(feature = "tls")]
             (
                 "a=https:/x server_name=web ca_file=/a",
                 "a=https:/x ca_file=/a server_name=web",
