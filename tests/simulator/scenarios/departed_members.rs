@@ -225,7 +225,7 @@ fn side_that_has_dropped_the_other_meets_it_again() {
 }
 
 /// An agent of an older release keeps all 240 departed members, whereas current ones keep about a hundred. Their lists
-/// thus differ for good. Current agents must not take the surplus over, even one that joins through the older agent.
+/// thus differ permanently. Current agents must not take the surplus over, even one that joins through the older agent.
 #[test]
 fn older_agent_neither_brings_members_back_nor_syncs_without_end() {
     let seed = 0;

@@ -131,7 +131,7 @@ fn agents_meet_within_a_minute_after_replacements_outages_and_stale_results() {
         for round in 0..3 {
             fleet.wait_random_seconds_up_to(120);
             if fleet.locked_out.len() < observers / 2 {
-                // This observer loses its credentials for the provider for good.
+                // This observer permanently loses its credentials for the provider.
                 let observer = *fleet.observers.choose(&mut fleet.rng).unwrap();
                 fleet.locked_out.push(observer);
             }
