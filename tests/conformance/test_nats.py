@@ -57,6 +57,9 @@ def test_killed_leader_is_replaced(new_cluster):
 def test_operator_repairs_and_resizes_the_cluster(new_cluster):
     cluster = new_cluster("nats", "system")
     cluster.agent_flags = "--voters 5 --replace-failed 1h"
+    # NATS 2.9.10 stalls a new consumer's replica if its leader is killed, so the data is created after the kills.
+    create_data = cluster.kind.initialize
+    cluster.kind.initialize = lambda: None
     # The current NATS elects no first leader while a founder is missing.
     first, wiped, third = hosts = cluster.bootstrap_with_port_conflict(4222)
 
@@ -70,6 +73,7 @@ def test_operator_repairs_and_resizes_the_cluster(new_cluster):
     third.start()
     cluster.wait_for_voters()
     eventually(lambda: not third.troubles())
+    create_data()
 
     # After a full restart, the leader knows a server without its disk only by its id. The servers stop gracefully,
     # because NATS loses recent writes if all are killed at once.
