@@ -351,7 +351,8 @@ class Raft:
             self.send(node, "heartbeat", committed=self.applied, matched=self.matched.get(node, 0))
 
     def send_entry(self, node):
-        self.send(node, "entry", stamp=self.stamp, catalog=self.latest, committed=self.applied)
+        matched = self.matched.get(node, 0)
+        self.send(node, "entry", stamp=self.stamp, catalog=self.latest, committed=self.applied, matched=matched)
         self.entry_sent[node] = now()
 
     def replicate(self, catalog):
@@ -384,6 +385,9 @@ class Raft:
         if kind == "heartbeat" and message["matched"] > self.stamp[1]:
             # Only the leader that received the acknowledgement knows of it, so an election hides the loss.
             self.stop("this node lost raft state it had acknowledged")
+            return
+        if kind == "entry" and message["matched"] > self.stamp[1]:
+            # Raft rejects an entry whose predecessors are missing, so one cannot make up for the loss.
             return
         self.heard[sender] = now()
         is_trial = kind == "ask" and message["ballot"][1]
