@@ -10,7 +10,9 @@ use super::{
 };
 use crate::{
     support::seed_count,
-    world::deployment::{Deployment, LONG_TIMEOUT, Setup, faults::FaultKind, space::QUOTA},
+    world::deployment::{
+        Deployment, LONG_TIMEOUT, Setup, faults::FaultKind, oracle::Property, space::QUOTA,
+    },
 };
 
 /// etcd raises an alarm and refuses writes once a database file reaches its quota. Compaction frees space inside the
@@ -122,6 +124,28 @@ fn defragmentation_waits_for_a_snapshot_for_disk_space_and_after_a_failure() {
 
             expect_all_files_to_shrink(run).map_err(|why| format!("{obstacle}: {why}"))
         });
+    }
+}
+
+#[test]
+fn simulator_flags_a_defragmentation_during_a_snapshot_or_without_disk_space() {
+    let without_safeguard = Setup {
+        mutant: Some(Safeguard::DefragConditions),
+        ..Setup::etcd(3, 1)
+    };
+    for obstacle in ["during a snapshot", "without disk space"] {
+        let run = &mut Deployment::new(1, &without_safeguard);
+        run.space(FOLLOWER).database.has_snapshot = obstacle == "during a snapshot";
+        run.space(FOLLOWER).is_disk_short = obstacle == "without disk space";
+
+        // This leaves mostly unused space in every database file, so each member is due for a defragmentation.
+        run.store_data(QUOTA / 2);
+        run.compact(QUOTA / 20);
+        run.run_for(150 * SECOND);
+
+        let violation = run.oracle.violations.get(&Property::SafeDefrag);
+        let expected = format!("a defragmentation began {obstacle}");
+        assert_eq!(violation, Some(&expected), "{}", run.log);
     }
 }
 
