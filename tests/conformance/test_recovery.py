@@ -180,9 +180,18 @@ def test_hosts_report_the_loss_and_a_corrupt_backup_is_skipped(cluster):
     good = back_up(cluster)
     cluster.kind.write(cluster.leader(), 2)
     bad = back_up(cluster)
-    for host in hosts:
+
+    # The first typo is made while a majority still serves, and could record the wrong directory.
+    members = record(hosts[0])["members"]
+    hosts[1].kill("server")
+    hosts[1].edit("server", "/var/lib/etcd", "/var/lib/typo")
+    hosts[1].start().wait_for_reason("server_state_lost")
+    consistently(lambda: record(hosts[0])["members"] == members, 4)
+
+    majority = (hosts[0], hosts[2])
+    for host in majority:
         host.kill("server")
-    for host in hosts:
+    for host in majority:
         host.edit("server", "/var/lib/etcd", "/var/lib/typo")
         host.start()
     wait_until_blocked(hosts[0], "another directory")

@@ -211,6 +211,12 @@ impl HostReport {
         self.generation(record) == Some(record.generations.len())
     }
 
+    /// Returns true if the host has readable data of the current generation.
+    pub(super) fn has_intact_data(&self, record: &ClusterRecord) -> bool {
+        let is_readable = self.data.is_some_and(|data| !data.is_unreadable);
+        is_readable && self.has_current_data(record)
+    }
+
     pub fn has_foreign_data(&self, record: &ClusterRecord) -> bool {
         self.data.is_some() && self.generation(record).is_none()
     }

@@ -28,8 +28,7 @@ fn has_intact_data(evidence: &Evidence, voter: &RecordedMember) -> bool {
         return false;
     };
 
-    let is_readable = report.data.is_some_and(|data| !data.is_unreadable);
-    is_readable && report.has_current_data(&evidence.record)
+    report.has_intact_data(&evidence.record)
 }
 
 /// Returns true if a member has neither its own agent alive nor a cloud instance, so that only a new agent with the

@@ -12,6 +12,7 @@ use super::{
     view::{View, instance_of},
 };
 use crate::disaster_recovery::{
+    evidence::HostReport,
     record::{ClusterRecord, RecordedMember, Recovered},
     steps::RECORD_POLL_INTERVAL,
 };
@@ -240,6 +241,9 @@ fn list(view: &View<'_>, previous: Option<&ClusterRecord>) -> Vec<RecordedMember
             };
         }
         update_from_gossip(member, view);
+        if let Some(peer) = member.node.and_then(|node| view.peers.get(&node)) {
+            update_data_location(member, &peer.report, previous);
+        }
     }
 
     members.sort_by(|one, other| one.name.cmp(&other.name).then(one.node.cmp(&other.node)));
@@ -260,7 +264,7 @@ fn recorded_entry<'a>(
     }
 }
 
-/// Updates a member's name, instance, paths and host with what its agent gossips.
+/// Updates a member's name and instance with what its agent gossips.
 fn update_from_gossip(member: &mut RecordedMember, view: &View<'_>) {
     let Some(agent) = member
         .node
@@ -277,18 +281,23 @@ fn update_from_gossip(member: &mut RecordedMember, view: &View<'_>) {
         member.instance = Some(instance.to_owned());
         member.volumes = None;
     }
+}
 
-    let Some(peer) = view.peers.get(&agent.id) else {
-        return;
-    };
-    let report = &peer.report;
-    if report.host.is_some() {
+/// Updates a member's host and paths, both of which depend on its data directory.
+///
+/// An empty directory at the recorded location proves that the data is lost. A recorded location is therefore replaced
+/// only by one that holds the cluster's data, and not by a mistyped one.
+fn update_data_location(
+    member: &mut RecordedMember,
+    report: &HostReport,
+    previous: Option<&ClusterRecord>,
+) {
+    let holds_data = previous.is_some_and(|record| report.has_intact_data(record));
+
+    if report.host.is_some() && (holds_data || member.host.is_none()) {
         member.host.clone_from(&report.host);
     }
-
-    // The paths of an empty directory must not replace those in which the data may still be.
-    let may_replace_paths = report.data.is_some() || member.paths.is_none();
-    if may_replace_paths && report.paths.is_some() {
+    if report.paths.is_some() && (holds_data || member.paths.is_none()) {
         member.paths.clone_from(&report.paths);
     }
 }

@@ -15,7 +15,7 @@ use crate::{
     support::{environment, seed_count},
     world::deployment::{
         Deployment, LONG_TIMEOUT, Recovery, ServerKind, Setup,
-        faults::{Fault, FaultKind},
+        faults::{DirContents, Fault, FaultKind},
         oracle::Property,
         raft::TICK,
         space::QUOTA,
@@ -79,6 +79,44 @@ fn most_advanced_survivor_is_restored_after_a_majority_loses_its_disks() {
             expect_recovery_from(run, most_advanced)
         });
     }
+}
+
+/// A reimaged host is recognised by its recorded data directory, which a mistyped one must not replace.
+#[test]
+fn mistyped_data_directory_does_not_block_a_later_recovery() {
+    for contents in [
+        DirContents::Nothing,
+        DirContents::UnreadableFiles,
+        DirContents::ForeignData,
+    ] {
+        let mutant = StoreMutant::DataInEveryDirectory;
+        assert_passes_only_without_bug(mutant, &auto_recovering(3, 0), |run| {
+            // The other two voters keep serving, and can write the record.
+            run.inject(FaultKind::OtherDataDir(contents), FOLLOWER, FOREVER);
+            run.run_for(5 * SECOND);
+
+            // The hosts are reinstalled with the right directory.
+            run.end_lasting_faults();
+            run.inject_all(FaultKind::Reimage, FOUNDERS, SECOND);
+
+            expect_recovery_from_backup(run)
+        });
+    }
+}
+
+#[test]
+fn reimaged_host_is_recognised_by_the_directory_to_which_its_data_had_moved() {
+    check(&auto_recovering(3, 0), |run| {
+        let moved_data = FaultKind::OtherDataDir(DirContents::OwnData);
+        run.inject(moved_data, FOLLOWER, FOREVER);
+        run.run_for(5 * SECOND);
+
+        run.inject_all(FaultKind::Reimage, FOUNDERS, SECOND);
+
+        run.expect_within(RECOVERY_LIMIT, "the cluster is recovered", |run| {
+            run.record().last_recovery.is_some()
+        })
+    });
 }
 
 /// The quorum is lost, but the isolated voter still has its data, so an ordinary repair follows its return.

@@ -75,6 +75,8 @@ pub(crate) enum FaultKind {
     Corruption,
     /// The host reboots, and its data volume is not mounted.
     LateVolume,
+    /// The server is restarted with another data directory. It runs only if its data has been moved there.
+    OtherDataDir(DirContents),
     /// The cluster refuses writes.
     NoSpaceAlarm,
     /// No traffic passes to or from the host.
@@ -98,6 +100,15 @@ pub(crate) enum FaultKind {
     SlowBackups(u64),
     /// An operator requests this change to the host's server.
     Request(ChangeOperation),
+}
+
+/// What a launcher finds in a data directory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum DirContents {
+    Nothing,
+    UnreadableFiles,
+    ForeignData,
+    OwnData,
 }
 
 impl Fault {
@@ -169,6 +180,7 @@ impl Deployment {
             | FaultKind::OrderlyStop
             | FaultKind::BrokenServer
             | FaultKind::Version(_)
+            | FaultKind::OtherDataDir(_)
             | FaultKind::FullDisk => {}
             FaultKind::AgentCrash | FaultKind::BrokenAgent | FaultKind::Ejected => {
                 return self.kill_agent(host);
@@ -258,6 +270,18 @@ impl Deployment {
         self.active_faults
             .iter()
             .any(|fault| fault.host == host && kinds.contains(&fault.kind))
+    }
+
+    /// Returns the contents of the host's data directory, unless that is the usual one.
+    pub(super) fn other_data_dir(&self, host: HostIndex) -> Option<DirContents> {
+        for fault in &self.active_faults {
+            if fault.host == host
+                && let FaultKind::OtherDataDir(contents) = fault.kind
+            {
+                return Some(contents);
+            }
+        }
+        None
     }
 
     pub(super) fn server_version(&self, host: HostIndex) -> MinorVersion {

@@ -15,7 +15,7 @@ use chronik_rules::{
 
 use super::{
     Deployment, Lifecycle, Recovery,
-    faults::{CLUSTER_VERSION, FaultKind},
+    faults::{CLUSTER_VERSION, DirContents, FaultKind},
     raft, server_id,
 };
 use crate::world::HostIndex;
@@ -60,6 +60,13 @@ impl Deployment {
             return;
         }
         self.hosts[host].launcher.due = self.now + REPORT_INTERVAL;
+
+        // With a mistyped directory, the launcher only reports what it finds there.
+        let other_dir = self.other_data_dir(host);
+        if other_dir.is_some_and(|contents| contents != DirContents::OwnData) {
+            return self.advance_recovery(host);
+        }
+
         let mut facts = Facts::default();
         loop {
             match launch::decide(&facts) {

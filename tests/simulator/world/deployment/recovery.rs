@@ -14,7 +14,7 @@ use chronik_rules::disaster_recovery::{
 
 use super::{
     Deployment, Recovery,
-    faults::FaultKind,
+    faults::{DirContents, FaultKind},
     raft::{self, ClusterNumber, MemberId, TICK},
     server_id,
     store::StoreMutant,
@@ -379,6 +379,29 @@ impl Deployment {
     }
 
     pub(super) fn launcher_report(&self, host: HostIndex) -> Launcher {
+        let mut report = self.report_on_usual_dir(host);
+        let Some(contents) = self.other_data_dir(host) else {
+            return report;
+        };
+
+        // The agent's digest of a host includes the directory's place in its volume.
+        report.host = Some(format!("{}/other", self.site.instance(host)));
+        report.paths = "/other".to_owned();
+        if self.site.mutant == Some(StoreMutant::DataInEveryDirectory) {
+            return report;
+        }
+
+        report.server_id = match contents {
+            DirContents::OwnData => return report,
+            DirContents::ForeignData => Some("etcd:abcdef/1".to_owned().try_into().unwrap()),
+            DirContents::Nothing | DirContents::UnreadableFiles => None,
+        };
+        report.is_unreadable = contents == DirContents::UnreadableFiles;
+        report.index = None;
+        report
+    }
+
+    fn report_on_usual_dir(&self, host: HostIndex) -> Launcher {
         let (server, state) = (&self.raft.servers[host], &self.hosts[host].recovery);
         let data = server.data.as_ref().filter(|_| server.process.is_none());
         let step = if state.has_exported {

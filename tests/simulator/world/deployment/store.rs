@@ -73,6 +73,8 @@ pub(crate) enum StoreMutant {
     HiddenDifference,
     /// No host says that a server answers on its seeds.
     HiddenSeedCheck,
+    /// A mistyped data directory counts as holding the cluster's data.
+    DataInEveryDirectory,
 }
 
 #[derive(Clone)]
