@@ -197,8 +197,9 @@ def test_hosts_report_the_loss_and_a_corrupt_backup_is_skipped(cluster):
     wait_until_blocked(hosts[0], "another directory")
     for host in hosts:
         host.kill()
-        host.edit("server", "/var/lib/typo", "/var/lib/etcd")
         shutil.rmtree(host.path("/var/lib/etcd"))
+    for host in hosts[:2]:
+        host.edit("server", "/var/lib/typo", "/var/lib/etcd")
     snapshot = max(cluster.dir.glob(f"store/**/*{bad}*"), key=lambda path: path.stat().st_size)
     snapshot.write_bytes(snapshot.read_bytes()[::-1])
     for host in hosts[1:]:
@@ -206,6 +207,12 @@ def test_hosts_report_the_loss_and_a_corrupt_backup_is_skipped(cluster):
         host.start()
     wait_until_blocked(hosts[1], "host-1 does not respond")
     hosts[0].start()
+
+    # The last host still has the typo, so its empty directory proves nothing.
+    wait_until_blocked(hosts[1], "host-3 has a new agent and no data, which may still be in another directory")
+    hosts[2].kill("server")
+    hosts[2].edit("server", "/var/lib/typo", "/var/lib/etcd")
+    hosts[2].start()
     assert_recovered(cluster, good)
     assert cluster.kind.read(hosts[0]) == {1}
     assert [it["id"] for it in hosts[0].api("/v1/backups")["backups"] if it["corrupt"]] == [bad]

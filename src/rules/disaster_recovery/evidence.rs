@@ -271,6 +271,12 @@ impl Evidence {
         let name = &member.name;
         let Some(peer) = self.host_of(member) else {
             let why = self.remains_of(member)?;
+            if self.has_blank_namesake(member) {
+                return Some(format!(
+                    "{name} has a new agent and no data, which may still be in another directory, on another \
+                     volume or on another machine"
+                ));
+            }
             return Some(format!("{name} does not respond, and {why}"));
         };
         if peer.report.server == ServerState::Unknown {
@@ -285,6 +291,15 @@ impl Evidence {
         Some(format!(
             "{name} lacks the data, but may have it in another directory or on another volume"
         ))
+    }
+
+    /// Returns true if a live host with the member's name and instance reports an empty data directory.
+    fn has_blank_namesake(&self, member: &RecordedMember) -> bool {
+        self.peers.values().any(|peer| {
+            let is_namesake = peer.name == member.name && peer.instance == member.instance;
+            let is_blank = peer.report.server == ServerState::Stopped && peer.report.data.is_none();
+            is_namesake && is_blank
+        })
     }
 
     /// Returns why an absent member's data may still exist, or `None` if the cloud confirms that it is gone.
