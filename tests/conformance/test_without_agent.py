@@ -2,6 +2,7 @@
 
 import json
 import shutil
+from contextlib import suppress
 
 import pytest
 from hosts import consistently, eventually
@@ -59,6 +60,33 @@ def test_cluster_returns_with_a_different_fault_in_each_agent(new_cluster, kind,
     eventually(lambda: all(record(host).exists() for host in hosts))
 
 
+def test_voter_returns_although_a_peer_omitted_it_while_replaying_its_log(new_cluster):
+    cluster = new_cluster("etcd", "system")
+    peer, _, voter = hosts = start(cluster)
+    cluster_id = json.loads(cluster.kind.etcdctl(peer, "member list -w json"))["header"]["cluster_id"]
+    for host in hosts:
+        host.kill()
+
+    # A real replay is too short to be hit reliably, so a double gives the answer with which it begins.
+    no_members = f"HTTP/1.0 200 OK\r\nX-Etcd-Cluster-ID: {cluster_id:x}\r\nContent-Length: 2\r\n\r\n[]"
+    with peer.occupy(2380) as listener:
+        listener.settimeout(1)
+
+        def answer_and_check():
+            with suppress(OSError), listener.accept()[0] as connection:
+                connection.recv(4096)
+                connection.sendall(no_members.encode())
+            assert "no longer list it" in voter.log("server")
+
+        voter.env["CHRONIK_EXEC_AGENT_TIMEOUT"] = "20s"
+        voter.start("server")
+        eventually(answer_and_check)
+    assert record(voter).exists()
+
+    peer.start("server")
+    eventually(lambda: cluster.kind.write(voter, 1))
+
+
 @NIGHTLY
 @pytest.mark.parametrize("fault", ["echo { >" + STATE, "chronik-agent keygen >" + KEY])
 def test_majority_returns_beside_one_working_agent(new_cluster, fault):
@@ -109,7 +137,8 @@ def test_isolated_cloned_and_removed_voter_waits(new_cluster):
     eventually(lambda: first.check(f"chronik-agent voters remove {host} --yes"))
     host.network(up=True)
     assert_held(host, "no longer list it")
-    assert not record(host).exists()
+    eventually(lambda: not record(host).exists())
+    assert ALONE not in host.log("server")
 
 
 @NIGHTLY

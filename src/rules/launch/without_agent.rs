@@ -6,6 +6,8 @@
 #[cfg(test)]
 mod model_check;
 
+use std::time::Duration;
+
 use chronik_core::bootstrap::WaitCause;
 
 use super::{
@@ -13,6 +15,10 @@ use super::{
     obstacle::{Obstacle, ObstacleKind},
     successors::{VoterAnswer, is_majority_with_local},
 };
+
+/// How long the other voters must omit a server before its record is deleted. A restarting etcd answers while it still
+/// replays its log, and omits the members that later entries add.
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The reasons that count against the data even if the agent has no usable state.
 const EVIDENCE: [&str; 10] = [
@@ -70,6 +76,27 @@ pub struct Findings {
     pub is_isolated: bool,
 }
 
+/// Tells a removal from a member list that is still being replayed.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct RemovalTimer {
+    omitted_since: Option<Duration>,
+}
+
+impl RemovalTimer {
+    /// Takes note of `findings`, which were made at `elapsed`. Returns true if the record must be deleted, because the
+    /// voters that have revealed a removal may be down next time. A newer cluster revokes it too, through
+    /// [`super::successors::Successors`].
+    pub fn observe(&mut self, findings: Findings, elapsed: Duration) -> bool {
+        if !findings.is_removed {
+            self.omitted_since = None;
+            return false;
+        }
+
+        let since = *self.omitted_since.get_or_insert(elapsed);
+        elapsed >= since + REPLAY_TIMEOUT
+    }
+}
+
 impl Assessment {
     /// Interprets a bootstrap decision to wait. `causes` are the codes of its reasons, and `knows_cluster` is true if
     /// the decision names a cluster.
@@ -121,12 +148,6 @@ impl Findings {
             is_isolated: !is_majority_with_local(reachable, answers.len()),
             ..Self::default()
         }
-    }
-
-    /// Returns true if the record must be deleted, because the voters that have revealed a removal may be down next time.
-    /// A newer cluster revokes it too, through [`super::successors::Successors`].
-    pub fn revokes_record(self) -> bool {
-        self.is_removed
     }
 
     /// Returns the reason why the server must not start without the agent's decision.

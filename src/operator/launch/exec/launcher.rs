@@ -280,7 +280,13 @@ impl Launcher<'_, '_, '_> {
         // `complete` adds whether the timeout is over. It postpones that while no majority of the hosts responds.
         *findings = self.countdown.complete(examined, self.waiting.elapsed());
 
-        // `examine` deletes the record if the other voters show a removal or a newer cluster.
+        let removal = &mut self.countdown.removal;
+        let is_removal_confirmed = removal.observe(examined, self.waiting.elapsed());
+        if is_removal_confirmed {
+            ResumeRecord::revoke(self.dir);
+        }
+
+        // `examine` deletes the record too, if the other voters show a newer cluster.
         let is_revoked = ResumeRecord::read(self.dir).is_none();
         if is_revoked && let Some(obstacle) = findings.obstacle() {
             self.waiting.note(&format!(

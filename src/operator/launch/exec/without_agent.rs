@@ -4,7 +4,7 @@ use std::{
     collections::BTreeSet, ffi::OsString, path::Path, str::FromStr, sync::Arc, time::Duration,
 };
 
-use chronik_rules::launch::without_agent::Findings;
+use chronik_rules::launch::without_agent::{Findings, RemovalTimer};
 use serde::Deserialize as _;
 
 use super::{
@@ -77,6 +77,7 @@ impl AgentTimeout {
 pub(super) struct Countdown {
     timeout: Duration,
     due: Duration,
+    pub(super) removal: RemovalTimer,
 }
 
 impl Countdown {
@@ -89,11 +90,13 @@ impl Countdown {
         Self {
             timeout,
             due: timeout,
+            removal: RemovalTimer::default(),
         }
     }
 
     pub(super) fn restart(&mut self, elapsed: Duration) {
         self.due = elapsed.saturating_add(self.timeout);
+        self.removal = RemovalTimer::default();
     }
 
     pub(super) fn is_check_due(&self, elapsed: Duration) -> bool {
@@ -173,7 +176,7 @@ impl RecordedServer {
         }))
     }
 
-    /// Checks this host and asks the other voters. It revokes the record if they show a removal or a newer cluster.
+    /// Checks this host and asks the other voters. It revokes the record if they show a newer cluster.
     pub(super) async fn examine(&self) -> Findings {
         // The record is void if the machine differs or a recorded endpoint is not local, as when the disk has been
         // moved or copied.
@@ -199,9 +202,6 @@ impl RecordedServer {
         };
 
         let dir = &self.server.dirs.dir;
-        if findings.revokes_record() {
-            ResumeRecord::revoke(dir);
-        }
         // `remember` also returns the voters that were seen in a newer cluster earlier, and that may be down now.
         if let Some(me) = me {
             let successors = voter_check::remember(dir, &me.group, &answers, &BTreeSet::new());

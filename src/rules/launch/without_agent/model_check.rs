@@ -1,6 +1,8 @@
 //! Checks the table with the resume record, in every order of faults of one host's agent, data and cluster.
 
-use super::{Assessment, Findings};
+use std::time::Duration;
+
+use super::{Assessment, Findings, REPLAY_TIMEOUT, RemovalTimer};
 use crate::{
     launch::{Check, Data, Disk, Facts, Instruction, Permission, decide},
     state_search::StateSearch,
@@ -34,6 +36,8 @@ enum Fate {
 enum Peers {
     Unreachable,
     Stopped,
+    /// They answer, but have not yet applied the entry that added this server.
+    Replaying,
     Running,
 }
 
@@ -44,7 +48,7 @@ struct Host {
     peers: Peers,
     has_record: bool,
     has_waited: bool,
-    /// True once a working agent has objected, or the other voters have shown a removal.
+    /// True once a working agent has objected, or the other voters have shown a removal for longer than a replay takes.
     was_told: bool,
 }
 
@@ -54,6 +58,7 @@ enum Mutant {
     Assesses(Assessment),
     KeepsRecord,
     ForgetsRemoval,
+    TrustsFirstOmission,
 }
 
 const UNSAFE: &str = "starts against evidence";
@@ -77,6 +82,7 @@ fn every_mutant_is_caught() {
         (Mutant::Ignores(|it| it.is_due = true), EARLY),
         (Mutant::KeepsRecord, UNSAFE),
         (Mutant::ForgetsRemoval, UNSAFE),
+        (Mutant::TrustsFirstOmission, DOWN),
         (Mutant::Assesses(Assessment::Unknown), UNSAFE),
         (Mutant::Assesses(Assessment::Rejected), DOWN),
     ];
@@ -87,6 +93,22 @@ fn every_mutant_is_caught() {
             "mutant {number}"
         );
     }
+}
+
+#[test]
+fn separate_replays_do_not_add_up_to_a_removal() {
+    let omitted = Findings {
+        is_removed: true,
+        ..Findings::default()
+    };
+    let listed = Findings::default();
+    let mut timer = RemovalTimer::default();
+    timer.observe(omitted, Duration::ZERO);
+    timer.observe(listed, Duration::from_secs(1));
+
+    let is_revoked = timer.observe(omitted, REPLAY_TIMEOUT);
+
+    assert!(!is_revoked);
 }
 
 fn violation(mutant: Mutant) -> Option<(&'static str, Vec<&'static str>)> {
@@ -125,7 +147,12 @@ fn violation(mutant: Mutant) -> Option<(&'static str, Vec<&'static str>)> {
         ] {
             search.push(Host { agent, ..host }, "change the agent");
         }
-        for peers in [Peers::Unreachable, Peers::Stopped, Peers::Running] {
+        for peers in [
+            Peers::Unreachable,
+            Peers::Stopped,
+            Peers::Replaying,
+            Peers::Running,
+        ] {
             search.push(Host { peers, ..host }, "change the peers");
         }
         let fates = [
@@ -160,7 +187,10 @@ impl Host {
             };
             let assessment = match mutant {
                 Mutant::Assesses(assessment) => assessment,
-                Mutant::Ignores(_) | Mutant::KeepsRecord | Mutant::ForgetsRemoval => {
+                Mutant::Ignores(_)
+                | Mutant::KeepsRecord
+                | Mutant::ForgetsRemoval
+                | Mutant::TrustsFirstOmission => {
                     Assessment::of_wait(causes, self.agent != Agent::LostState)
                 }
             };
@@ -177,16 +207,36 @@ impl Host {
                 mutate(findings);
             }
             self.was_told |= self.fate == Fate::Removed && self.peers == Peers::Running;
-            self.has_record &=
-                !findings.revokes_record() || matches!(mutant, Mutant::ForgetsRemoval);
+            self.has_record &= !self.revokes_record(*findings, mutant);
         }
         let is_time = self.has_waited && self.peers != Peers::Unreachable;
         match decide(&facts) == Instruction::StartFromRecord {
             true if self.was_told || self.is_evident() => Err(UNSAFE),
             true if !is_time => Err(EARLY),
-            false if is_time && self.fate == Fate::Intact => Err(DOWN),
+            false if is_time && self.fate == Fate::Intact && self.peers != Peers::Replaying => {
+                Err(DOWN)
+            }
             _ => Ok(self),
         }
+    }
+
+    /// Returns true if the record is deleted while the peers stay as they are. Only a replay ends before the timeout.
+    fn revokes_record(self, findings: Findings, mutant: Mutant) -> bool {
+        match mutant {
+            Mutant::ForgetsRemoval => return false,
+            Mutant::TrustsFirstOmission => return findings.is_removed,
+            Mutant::Ignores(_) | Mutant::Assesses(_) | Mutant::KeepsRecord => {}
+        }
+
+        let lasts = if self.peers == Peers::Replaying {
+            REPLAY_TIMEOUT / 2
+        } else {
+            REPLAY_TIMEOUT
+        };
+        let mut timer = RemovalTimer::default();
+        let is_revoked_at_once = timer.observe(findings, Duration::ZERO);
+        let is_revoked_later = timer.observe(findings, lasts);
+        is_revoked_at_once || is_revoked_later
     }
 
     /// Returns true if the fault can be found without an agent. The manual lists the others.
@@ -218,13 +268,14 @@ impl Host {
     }
 
     fn findings(self) -> Findings {
+        let is_removal_shown = self.fate == Fate::Removed && self.peers == Peers::Running;
         Findings {
             is_due: self.has_waited,
             is_other_data: matches!(self.fate, Fate::Emptied | Fate::RestoredFiles),
             is_other_host: self.fate == Fate::Cloned,
             is_running: self.fate == Fate::StillRunning,
             is_replaced: self.fate == Fate::Recovered && self.peers == Peers::Running,
-            is_removed: self.fate == Fate::Removed && self.peers == Peers::Running,
+            is_removed: is_removal_shown || self.peers == Peers::Replaying,
             is_isolated: self.peers == Peers::Unreachable,
         }
     }

@@ -11,7 +11,7 @@ use chronik_rules::{
     launch::{
         self, Answer, Facts, Instruction, Obstacle, ObstacleKind, Reply,
         successors::{AGENT_GRACE, Lookout, Successors, VoterAnswer},
-        without_agent::{Assessment, Findings},
+        without_agent::{Assessment, Findings, RemovalTimer},
     },
     survivors::{self, Listener, MajorityWatch, PortCheck, Unmanaged},
 };
@@ -39,6 +39,7 @@ pub(super) struct WithoutAgent {
     successors: Successors,
     /// The memory of `exec`.
     lookout: Lookout,
+    removal: RemovalTimer,
     waiting_since: Option<Duration>,
     supervised_at: Option<Duration>,
     /// The memory of the agent, of which the ejections are on disk.
@@ -60,6 +61,7 @@ impl WithoutAgent {
 
     pub(super) fn start_server(&mut self) {
         self.lookout = Lookout::default();
+        self.removal = RemovalTimer::default();
         self.waiting_since = None;
         self.supervised_at = None;
     }
@@ -81,6 +83,7 @@ impl Deployment {
                 self.look_for_successor(host);
             }
         } else if self.suffers(host, &BLOCKERS) {
+            self.hosts[host].alone.removal = RemovalTimer::default();
             self.hosts[host].alone.waiting_since = None;
         } else if is_ejected {
             self.raft.start(host);
@@ -259,7 +262,8 @@ impl Deployment {
             is_due: self.now >= since + AGENT_TIMEOUT,
             ..Findings::of_voters(&self.ask_voters(host))
         };
-        if findings.revokes_record() {
+        let is_removal_confirmed = self.hosts[host].alone.removal.observe(findings, self.now);
+        if is_removal_confirmed {
             self.hosts[host].alone.has_resume_record = false;
         }
         let is_held = self.check_successors(host).is_err();
