@@ -351,7 +351,8 @@ def test_backups_without_a_record_are_not_ignored(cluster):
     hosts = [cluster.add_host().start() for _ in range(3)]
     eventually(lambda: all(cause(host) == "cluster_exists" for host in hosts))
     eventually(lambda: hosts[0].check(RESTORE))
-    assert_recovered(cluster, backup)
+    # No record shows whose backups these are, so the new cluster is unrelated to theirs and replaces none.
+    assert_recovered(cluster, backup, recoveries=0)
     assert cluster.kind.read(hosts[0]) == {1}
 
 
