@@ -200,6 +200,27 @@ def test_old_majority_that_started_alone_stops_and_keeps_its_writes(new_cluster,
 
 
 @NIGHTLY
+def test_voter_keeps_the_writes_of_a_majority_that_ran_between_two_checks(new_cluster):
+    survivor, (voter, peer) = recover_from_first(new_cluster("etcd"))
+    survivor.kill()
+    voter.start("server")
+    eventually(lambda: voter.check("curl -sf localhost:2380/members"))
+
+    # The voter's `exec` makes no check while the peer starts, accepts a write and stops.
+    launcher = "'^[^ ]*chronik-agent exec'"
+    voter.check(f"pkill -STOP -f {launcher}")
+    peer.start("server")
+    eventually(lambda: voter.cluster.kind.write(voter, 7))
+    survivor.start()
+    eventually(lambda: f"stopping the server, because {survivor}" in peer.log("server"))
+    peer.kill()
+    voter.check(f"pkill -CONT -f {launcher}")
+
+    eventually(lambda: f"stopping the server, because {survivor}" in voter.log("server"))
+    assert record(voter).with_name(".chronik-ejected").exists()
+
+
+@NIGHTLY
 def test_majority_that_ran_alone_keeps_its_writes_although_it_never_met_the_new_cluster(new_cluster):
     survivor, old = recover_from_first(new_cluster("etcd"))
     survivor.kill()

@@ -113,9 +113,11 @@ impl Lookout {
 
         // A voter that serves a newer cluster is outlived at once if the local cluster has a majority. A majority at
         // the previous check counts too, because another voter may have found the newer cluster first, and stopped.
+        // That voter may even have started since the previous check, which only an agent would have noticed.
         let had_majority = self.absent.is_some();
+        let may_have_missed_majority = !is_supervised && could_majority_have_run(answers);
         if let Some(name) = &successor
-            && (has_majority || had_majority)
+            && (has_majority || had_majority || may_have_missed_majority)
         {
             self.outlived.insert(name.clone());
         }
@@ -131,6 +133,17 @@ impl Lookout {
     pub fn may_have_unshared_writes(&self) -> bool {
         !self.outlived.is_empty()
     }
+}
+
+/// Returns true if the servers that run in the local cluster, or may just have stopped, are a majority.
+fn could_majority_have_run(answers: &[VoterAnswer]) -> bool {
+    let candidates = answers.iter().filter(|voter| {
+        matches!(
+            voter.answer,
+            Answer::ListsServer | Answer::Open | Answer::Closed
+        )
+    });
+    is_majority_with_local(candidates.count(), answers.len())
 }
 
 /// Returns true if the local voter and `count` of the `others` are a majority.
@@ -197,9 +210,28 @@ mod tests {
         );
         assert!(!lookout.is_due(["b", "c"].into_iter(), true));
 
-        let successor = lookout.observe(&answers(Answer::Closed, Answer::Successor), false);
+        let successor = lookout.observe(&answers(Answer::Silent, Answer::Successor), false);
         assert_eq!(successor.as_deref(), Some("c"));
         assert!(lookout.may_have_unshared_writes());
+    }
+
+    /// Between two checks, b can start, accept a write with the local server, find c's newer cluster and stop.
+    #[test]
+    fn data_is_kept_if_a_majority_may_have_run_unnoticed() {
+        for (case, of_b, is_supervised, is_kept) in [
+            ("b has stopped", Answer::Closed, false, true),
+            ("b is stopping", Answer::Open, false, true),
+            ("b's host is gone", Answer::Silent, false, false),
+            ("b has joined c", Answer::Successor, false, false),
+            ("the agent keeps track", Answer::Closed, true, false),
+        ] {
+            let mut lookout = Lookout::default();
+            lookout.observe(&answers(Answer::Closed, Answer::Closed), is_supervised);
+
+            lookout.observe(&answers(of_b, Answer::Successor), is_supervised);
+
+            assert_eq!(lookout.may_have_unshared_writes(), is_kept, "{case}");
+        }
     }
 
     #[test]
