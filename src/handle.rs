@@ -229,6 +229,8 @@ pub(crate) struct LoopChannels {
     /// An operator's latest request to change the voters of a cluster without a server.
     pub(crate) succession_request:
         watch::Sender<Option<chronik_core::succession::SuccessionRequest>>,
+    /// True once `leave --for-good` has run, which the event loop announces.
+    pub(crate) is_retiring: watch::Sender<bool>,
     /// The progress of `clone detach`, which the event loop announces.
     pub(crate) detach: watch::Sender<Option<&'static str>>,
 }
@@ -271,6 +273,11 @@ impl Handle {
     /// Returns the response to `GET /v1/status`.
     pub(crate) fn status(&self, snapshot: &Snapshot) -> ClusterStatus {
         report::current(&self.operator, snapshot)
+    }
+
+    /// Returns whose list of voters counts.
+    pub(crate) fn voter_list(&self) -> chronik_core::succession::VoterListReport {
+        self.operator.voter_list()
     }
 
     /// Returns the change index of the planners' verdict.

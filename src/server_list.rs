@@ -3,8 +3,7 @@
 use std::{net::IpAddr, sync::Arc};
 
 use chronik_core::{
-    bootstrap::Attestation,
-    membership::{BootstrapSummary, Member, Membership, ReservedTag, datacenter},
+    membership::{Member, Membership, ReservedTag, datacenter},
     node::{Endpoints, NodeId, NodeName, Tags},
 };
 use schemars::JsonSchema;
@@ -52,20 +51,6 @@ pub(crate) fn claimed_leader(agents: &Membership) -> Option<NodeId> {
         return None;
     }
     Some(leader.id)
-}
-
-/// Returns true if the member's metadata shows any sign of a local server.
-pub(crate) fn shows_server(member: &Member) -> bool {
-    let BootstrapSummary {
-        attestation,
-        server_up,
-        established,
-        ..
-    } = member.founding;
-    attestation != Attestation::Silent
-        || server_up.is_some()
-        || established
-        || ServerClaim::of(member).is_some()
 }
 
 /// The servers that clients should use.

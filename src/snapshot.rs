@@ -11,13 +11,14 @@ use std::{
 use chronik_core::{
     bootstrap::{Attestation, Reason, Status},
     membership::{Member, Membership},
+    mode,
     node::{ClusterName, Epoch, NodeId},
     quorum::Quorum,
 };
 use chronik_providers::Instance;
 use chronik_rules::{
     planner::{SharedState, Verdict},
-    status::{self, ReasonContext},
+    status::ReasonContext,
 };
 
 use crate::{
@@ -145,7 +146,7 @@ pub struct Snapshot {
 impl Snapshot {
     /// Returns true if there is no sign of a server, so that no message may speak of one.
     pub(crate) fn has_only_agents(&self) -> bool {
-        self.server.is_none() && status::shows_no_server(&self.membership, &self.founding)
+        self.server.is_none() && mode::has_only_agents(&self.membership, &self.founding)
     }
 
     /// Returns this node's own entry in the member list.

@@ -118,6 +118,8 @@ fn other_responses_have_expected_fields() {
         "missing",
         "stale",
         "reasons",
+        "voter_source",
+        "voter_list_restarted",
         "voter_list",
         "failure_domains",
     ];

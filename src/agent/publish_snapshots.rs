@@ -10,6 +10,7 @@ use chronik_core::{
     gossip::{DialStats, Gossip, SeedListings},
     machine::{Machine, Seed},
     membership::{Membership, ReservedTag},
+    mode::shows_server,
     node::NodeId,
     poll_schedule,
 };
@@ -33,7 +34,6 @@ use crate::{
     operator::loop_hooks::{Assessment, LoopHooks},
     os::quota::QuotaUsage,
     retry_join::Update,
-    server_list::shows_server,
     servers::PolledServerStatus,
     snapshot::{
         AgentStartupInfo, Discovery, MemberVersions, ProviderReport, Snapshot, StateWriteStats,
@@ -152,6 +152,9 @@ impl Publisher {
         machine.set_cloud_tags(&self.channels.cloud_tags.borrow(), now);
 
         machine.request_succession(*self.channels.succession_request.borrow());
+        if *self.channels.is_retiring.borrow() {
+            machine.begin_retirement();
+        }
     }
 
     /// Gossips what the operator announces, and reaps terminated members. This reads the tags of every member.

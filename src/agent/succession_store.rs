@@ -33,10 +33,8 @@ impl SuccessionStore {
     /// Loads the stored record, and starts `machine`'s part in replacing voters with it. If the record is unreadable,
     /// the agent takes no part, and the returned store never writes. `seed` must be random.
     pub(super) fn open(config: &Config, machine: &mut Machine, seed: u64, now: Instant) -> Self {
-        // An agent with `--server` only learns the voter list. A `Voter` also votes on replacements while it is on that
-        // list, and a `Successor` also takes the place of a voter that is gone.
         let participation = if config.server.is_some() {
-            Participation::Learner
+            Participation::Driver
         } else if config.flags.replace_voters {
             Participation::Successor
         } else {

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use chronik_core::{machine::zone_of, membership::datacenter, node::NodeId, quorum::Quorum};
+use chronik_core::{
+    machine::zone_of, membership::datacenter, mode::VoterSource, node::NodeId, quorum::Quorum,
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +16,10 @@ use crate::snapshot::Snapshot;
 pub(crate) struct QuorumResponse {
     #[serde(flatten)]
     pub(crate) quorum: super::Quorum,
+    /// Whose list of voters counts.
+    pub(crate) voter_source: VoterSource,
+    /// True if the agents have started their list anew after the loss of a majority.
+    pub(crate) voter_list_restarted: bool,
     /// The current voters; empty before the bootstrap.
     pub(crate) voter_list: Vec<QuorumVoter>,
     /// The datacenters and zones that have voters.

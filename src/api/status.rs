@@ -4,6 +4,7 @@
 use chronik_core::{
     bootstrap::ClusterId,
     membership::MemberStatus,
+    mode::VoterSource,
     node::{ClusterName, NodeId},
 };
 pub(crate) use chronik_rules::status::{Health, Progress, ServerStatus};
@@ -70,6 +71,9 @@ pub(crate) struct StatusView {
     pub(crate) partial_reason: Option<String>,
     /// The name of the agent that checked the servers; null if there is no current check.
     pub(crate) checked_by: Option<String>,
+    /// Whose list of voters counts.
+    #[serde(default)]
+    pub(crate) voter_source: Option<VoterSource>,
     /// True if there is no sign of a server, so that the status is about the agents alone; otherwise absent.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) agents_only: bool,

@@ -231,6 +231,15 @@ impl Client {
         self.request(Method::POST, path, body, Duration::ZERO).await
     }
 
+    /// Sends an empty `POST` request that may take `extra` longer than usual.
+    pub(crate) async fn post_within(
+        &self,
+        path: &str,
+        extra: Duration,
+    ) -> Result<RawApiResponse, ClientError> {
+        self.request(Method::POST, path, Bytes::new(), extra).await
+    }
+
     /// Sends a request that waits for the backup store.
     pub(crate) async fn request_slow(
         &self,

@@ -53,6 +53,7 @@ use paxos::instance::PaxosInstance;
 use storage::outbox::Outbox;
 use timers::BootstrapTimers;
 
+pub(crate) use self::decision::successors::Successors;
 pub use crate::compat::bootstrap::*;
 pub use cluster::founder_expectation::{
     FounderExpectation, InvalidFounderCount, MOST_FOUNDERS, NamedFounders,
@@ -530,11 +531,21 @@ impl Bootstrap {
             && self.inputs.successors(cluster.id).is_some()
     }
 
-    /// Makes the decision follow the voters that the agents have chosen for a cluster without a server.
-    pub(crate) fn set_successors(&mut self, cluster_id: ClusterId, voters: &[Voter]) {
-        if self.inputs.successors(cluster_id) != Some(voters) {
-            self.inputs.set_successors(cluster_id, voters.to_vec());
-            self.decide();
+    /// Makes the decision follow the voters that the agents have chosen. Returns true if they have changed.
+    pub(crate) fn set_successors(&mut self, successors: Option<Successors>, now: Instant) -> bool {
+        let has_changed = self.inputs.set_successors(successors);
+        if has_changed {
+            self.finish_input(now);
+        }
+        has_changed
+    }
+
+    /// Returns [`Self::cluster`] with the successors, if there are any, in place of the initial members.
+    pub(crate) fn current_cluster(&self) -> Option<Cluster> {
+        let cluster = self.cluster()?;
+        match self.inputs.successors(cluster.id) {
+            Some(successors) => Some(successors.apply_to(cluster)),
+            None => Some(cluster.clone()),
         }
     }
 
@@ -689,28 +700,37 @@ impl Bootstrap {
         self.outcome.cluster.as_ref()
     }
 
-    /// Returns the version and the voters of the list that a server has reported for this node's cluster, or `None` if
-    /// no server has.
-    ///
-    /// A list from a trusted node (an initial member, or a voter that one has listed) comes first. If there is none,
-    /// the result is the latest list from the `successors`, the nodes that the succession of voters has chosen. Their
-    /// lists are not trusted elsewhere.
-    pub(crate) fn voters_listed_by(
-        &self,
-        successors: &BTreeSet<NodeId>,
-    ) -> Option<(u64, Vec<Voter>)> {
-        let cluster = self.cluster()?;
-        let authority = self.paxos.record().authority();
-
-        let is_alive = |id| self.inputs.is_alive(id);
-        let selection =
-            authority.select_voter_list(cluster.id, cluster.founding.as_ref(), &is_alive);
-        if selection.list.is_some() {
-            return Some((cluster.config_index, cluster.voters.clone()));
+    /// Returns true if the server of a trusted node (an initial member, or a voter that one has listed) has listed the voters.
+    pub(crate) fn has_server_list(&self) -> bool {
+        let Some(cluster) = self.cluster() else {
+            return false;
+        };
+        if cluster.config_index > 0 {
+            return true;
         }
 
-        let list = authority.latest_list_by(cluster.id, successors)?;
-        Some((list.index.value, list.voters.clone()))
+        // A server may also give its first list the version 0.
+        let is_alive = |id| self.inputs.is_alive(id);
+        let authority = self.paxos.record().authority();
+        let selection =
+            || authority.select_voter_list(cluster.id, cluster.founding.as_ref(), &is_alive);
+        cluster.established && selection().list.is_some()
+    }
+
+    /// Returns the latest list from the servers of the nodes that the succession of voters has `chosen`.
+    pub(crate) fn voters_listed_by(&self, chosen: &BTreeSet<NodeId>) -> Option<Successors> {
+        let cluster_id = self.cluster()?.id;
+        let list = self
+            .paxos
+            .record()
+            .authority()
+            .latest_list_by(cluster_id, chosen)?;
+
+        Some(Successors {
+            cluster_id,
+            voters: list.voters.clone(),
+            config_index: Some(list.index.value),
+        })
     }
 
     /// Returns true if any server has reported that it has data of a cluster, or runs in one.

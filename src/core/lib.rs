@@ -17,6 +17,8 @@ pub mod gossip;
 pub mod machine;
 pub mod membership;
 pub mod membership_rpc;
+#[doc(hidden)]
+pub mod mode;
 pub mod node;
 #[doc(hidden)]
 pub mod poll_schedule;

@@ -18,7 +18,7 @@ use std::{
     net::SocketAddr,
     num::NonZeroU16,
     sync::Arc,
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use bytes::Bytes;
@@ -50,11 +50,12 @@ use crate::{
     },
     membership::{Member, Membership},
     membership_rpc::{MembershipRpc, RpcDispatch},
+    mode::VoterSource,
     node::NodeId,
     quorum::Quorum,
     succession::{
-        InventoryRequest, Participation, Succession, SuccessionMessage, SuccessionRecord,
-        SuccessionRequest, is_serverless,
+        Intent, InventoryRequest, Participation, Succession, SuccessionMessage, SuccessionRecord,
+        SuccessionRequest, VoterListReport,
     },
     wire::{EncryptionStatus, KeyChange, KeyState, Keyring},
 };
@@ -88,7 +89,7 @@ pub struct Machine {
     forgotten: BTreeMap<NodeId, LastNodeGeneration>,
     /// State of the membership RPC, through which agents coordinate changes to the servers' cluster configuration.
     rpc: MembershipRpc,
-    succession: Succession,
+    voters: VoterState,
     /// Events waiting to be polled by the caller.
     events: VecDeque<Event>,
 }
@@ -98,6 +99,13 @@ pub struct Machine {
 struct SeedState {
     listed: Seeds,
     wait: SeedWaitPolicy,
+}
+
+/// The agents' own list of voters, and the description of the list that counts.
+#[derive(Debug)]
+struct VoterState {
+    succession: Succession,
+    report: VoterListReport,
 }
 
 impl Machine {
@@ -155,7 +163,10 @@ impl Machine {
             founding,
             forgotten: BTreeMap::new(),
             rpc,
-            succession,
+            voters: VoterState {
+                succession,
+                report: VoterListReport::default(),
+            },
             events: VecDeque::new(),
         };
         machine.publish_tags(now);
@@ -223,7 +234,12 @@ impl Machine {
             self.rpc.handle_timeout(now);
         }
         // The succession lets the agents replace voters by themselves in a cluster that has no server.
-        if self.succession.poll_timeout().is_some_and(|due| due <= now) {
+        if self
+            .voters
+            .succession
+            .poll_timeout()
+            .is_some_and(|due| due <= now)
+        {
             self.update_succession(now);
             self.refresh_tracker.mark_outdated();
         }
@@ -382,14 +398,14 @@ impl Machine {
         }
     }
 
-    /// Returns true if `member` is down and has no vote in a cluster without a server, which is never established.
+    /// Returns true if `member` is down and has no vote on the agents' own list, in a cluster that may never be established.
     fn is_departed_non_voter(&self, member: &Member) -> bool {
         let Some(cluster) = &self.founding.cluster else {
             return false;
         };
         !member.status.is_active()
             && !cluster.has_voter(member.id)
-            && is_serverless(cluster, &self.membership)
+            && self.voters.report.source == VoterSource::Agents
     }
 
     /// Returns the bootstrap state machine, so that the caller can pass it the local server's data status and voter
@@ -420,7 +436,7 @@ impl Machine {
         let deadlines = [
             self.bootstrap.poll_timeout(),
             self.rpc.poll_timeout(),
-            self.succession.poll_timeout(),
+            self.voters.succession.poll_timeout(),
             self.gossip.poll_timeout(),
         ];
         deadlines.into_iter().flatten().min()
@@ -629,7 +645,7 @@ impl Machine {
         seed: u64,
         now: Instant,
     ) {
-        self.succession.start(participation, stored, seed);
+        self.voters.succession.start(participation, stored, seed);
         self.refresh_tracker.mark_outdated();
         self.finish_input(now);
     }
@@ -637,42 +653,64 @@ impl Machine {
     /// Sets or withdraws an operator's request to change the voters.
     #[doc(hidden)]
     pub fn request_succession(&mut self, request: Option<SuccessionRequest>) {
-        if self.succession.set_request(request) {
-            self.refresh_tracker.mark_outdated();
-        }
+        self.change_intent(|intent| intent.request = request);
+    }
+
+    /// Sets how long a voter must be down and unlisted before the agents replace it. With `None`, they replace none.
+    #[doc(hidden)]
+    pub fn set_replace_after(&mut self, timeout: Option<Duration>) {
+        self.change_intent(|intent| intent.replace_after = timeout);
+    }
+
+    /// Announces that this node will not return after its leave.
+    #[doc(hidden)]
+    pub fn begin_retirement(&mut self) {
+        self.change_intent(|intent| intent.is_retiring = true);
     }
 
     /// Tells the succession whether maintenance mode is on, during which no voter is replaced automatically.
     #[doc(hidden)]
     pub fn set_maintenance(&mut self, is_on: bool) {
-        if self.succession.set_maintenance(is_on) {
-            self.refresh_tracker.mark_outdated();
-        }
+        self.change_intent(|intent| intent.is_in_maintenance = is_on);
     }
 
     /// Announces that this node is about to leave, so that a waiting host takes its vote.
     #[doc(hidden)]
     pub fn begin_handover(&mut self) {
-        self.succession.begin_stop();
-        self.refresh_tracker.mark_outdated();
+        self.change_intent(|intent| intent.is_stopping = true);
+    }
+
+    fn change_intent(&mut self, change: impl FnOnce(&mut Intent)) {
+        let before = self.voters.succession.intent.clone();
+        change(&mut self.voters.succession.intent);
+
+        if self.voters.succession.intent != before {
+            self.refresh_tracker.mark_outdated();
+        }
+    }
+
+    /// Returns whose list of voters the quorum counts, and what is known about changes to it.
+    #[doc(hidden)]
+    pub fn voter_list(&self) -> &VoterListReport {
+        &self.voters.report
     }
 
     /// Returns what the succession needs to know from the platform before it can start a new voter list.
     #[doc(hidden)]
     pub fn inventory_request(&self) -> Option<&InventoryRequest> {
-        self.succession.inventory_request()
+        self.voters.succession.inventory_request()
     }
 
     /// Returns the record that must be stored before the succession can go on.
     #[doc(hidden)]
     pub fn poll_succession_save(&self) -> Option<SuccessionRecord> {
-        self.succession.poll_save()
+        self.voters.succession.poll_save()
     }
 
     /// Confirms that `record` is on disk, and releases the messages that were waiting for it.
     #[doc(hidden)]
     pub fn succession_saved(&mut self, record: SuccessionRecord, now: Instant) {
-        self.succession.saved(record);
+        self.voters.succession.saved(record, now);
         self.refresh_tracker.mark_outdated();
         self.finish_input(now);
     }

@@ -184,6 +184,8 @@ codes! {
         "Check its listen address and the firewall";
     SharedHost = "shared_host", "Several voters run on one host",
         "Run each voter on its own host";
+    SettingIgnored = "setting_ignored", "A setting of this agent has no effect on the voters",
+        "Follow the advice, or remove the setting";
     SingleVoter = "single_voter", "There is only one voter",
         "Set `--voters 3` and add hosts. A server without learners also needs `voters add NODE`";
     SpareNotReady = "spare_not_ready", "A spare cannot take a voter's place",
@@ -216,6 +218,10 @@ codes! {
         "If this persists, check its disk and network";
     VoterFailed = "voter_failed", "A voter's server and agent are down",
         "Start them, or start a new host to take its place";
+    VoterListConflict = "voter_list_conflict", "Other hosts count a restarted list of voters, which this agent cannot verify",
+        "Make the providers list those hosts, or stop them";
+    VoterListRestarted = "voter_list_restarted", "The agents have started a new list of voters after the loss of a majority",
+        "If a server runs on these hosts, check its own quorum and data";
     VoterStalled = "voter_stalled", "A voter responds, but does not replicate",
         "Check its disk and network";
     VoterUnverified = "voter_unverified", "A voter shows no evidence of progress",

@@ -1,27 +1,33 @@
-//! Lets a waiting host take the place of a voter that is stopping or gone, in a cluster that has no server.
+//! Lets a waiting host take the place of a voter that is stopping or gone, until a server lists its voters.
 //!
-//! Without a server, nothing reports a voter list, so the quorum would end with the initial hosts. Here the agents keep
-//! the list themselves. It never makes a server bootstrap, and any list from a server takes precedence.
+//! Without such a list, the quorum would end with the initial hosts. Here the agents keep the list themselves. It never
+//! makes a server bootstrap, and any list from a server takes precedence.
 //!
 //! One Paxos instance decides each single change. A voter that is gone is removed before its successor is added, and
 //! one that is stopping is removed afterwards. `machine/voter_succession` puts the result into the published cluster,
 //! from which the quorum, the status and the expiry of members follow.
 //!
+//! - `departures` finds the voters that are permanently gone. `intent`, `policy` and `schedule` choose the ballots.
 //! - `renewal` starts a new list without a live majority, from the inventories that `operator/cloud/inventory` takes.
 //! - `voter_hosts` remembers the current voters' instances for that, and nothing about earlier ones.
-//! - `abandoned` deletes the initial configuration of a cluster that only a bystander remembers.
+//! - `abandoned` deletes the initial configuration of a cluster that has ended with its hosts.
 //! - `model_check` shows that one list is chosen for each change, and that no partition has two quorums, even across a
 //!   renewal.
 
 mod abandoned;
 mod announcement;
 mod consensus;
+mod departures;
 mod inquiry;
+mod intent;
 mod inventory;
 #[cfg(test)]
 mod model_check;
+mod notes;
 mod policy;
 mod renewal;
+mod report;
+mod schedule;
 mod voter_hosts;
 
 use std::{
@@ -30,42 +36,44 @@ use std::{
 };
 
 use minicbor::{Decode, Encode};
-use rand::{Rng as _, RngExt as _, SeedableRng as _, rngs::StdRng};
+use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::abandoned::abandoned_clusters;
 use self::{
+    abandoned::{EndCheck, Rivalry},
     announcement::Readiness,
     consensus::{Body, Consensus, DurableState, Message, Outgoing, VoterList, Voters},
+    departures::Departures,
     inquiry::Inquiry,
-    policy::Policy,
+    notes::Notes,
+    policy::{Policy, target_size},
     renewal::{Renewal, RenewalView},
+    schedule::{BallotSchedule, Proposal},
 };
+pub(crate) use self::{departures::Listing, intent::Intent};
 pub use self::{
+    departures::{digest, is_retirement_known},
+    intent::{Participation, SuccessionRequest},
     inventory::{Inventory, InventoryRequest},
-    policy::{is_serverless, replaces_voters, target_size, unlisted_hosts, waiting_hosts},
+    notes::{Departure, Obstacle},
+    policy::{replaces_voters, unlisted_hosts, waiting_hosts},
+    report::VoterListReport,
     voter_hosts::VoterHosts,
 };
 use crate::{
-    backoff::Backoff,
-    bootstrap::{Cluster, ClusterId, DisplayList},
-    membership::{Membership, ReservedTag},
+    bootstrap::{Cluster, ClusterId, DisplayList, InitialConfig},
+    membership::{Member, Membership, ReservedTag},
     node::NodeId,
 };
 
-/// The longest time for which a stopping voter waits to be relieved. With the leave that follows, it fits into the ten
-/// seconds that container runtimes allow.
-pub const HANDOVER_TIMEOUT: Duration = Duration::from_secs(6);
-/// Time allowed for a ballot, to which [`RETRY_BACKOFF`] is added.
-const BALLOT_TIMEOUT: Duration = Duration::from_millis(500);
-const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(5));
-/// Range of the random delay before a first ballot, per server agent, so that waiting hosts rarely compete.
-const STAGGER_PER_SERVER: Duration = Duration::from_millis(20);
-const VOTER_STAGGER: Duration = Duration::from_millis(60);
-const MAX_STAGGER: Duration = Duration::from_secs(5);
-/// Time after which a voter settles a ballot that it has accepted, because the proposer seems to be gone. Otherwise the
+/// The longest time for which a stopping voter waits to be relieved. With the leave that follows, it fits into the 30
+/// seconds that Kubernetes and ECS allow.
+pub const HANDOVER_TIMEOUT: Duration = Duration::from_secs(25);
+/// The turn in which a voter settles a ballot that it has accepted, because the proposer seems to be gone. Otherwise the
 /// next ballot, however much later, would have to carry out that outdated change.
-const SETTLE_DELAY: Duration = Duration::from_secs(2);
+const SETTLE_TURN: u32 = 2;
+/// Time after which a host that the platform does not list is no longer new, but lacks its tag.
+const NEW_HOST_TIME: Duration = Duration::from_secs(90);
 /// Limit on the messages that wait for the disk. A lost message only costs a ballot.
 const MAX_HELD_MESSAGES: usize = 256;
 
@@ -81,34 +89,13 @@ pub struct SuccessionRecord {
     pub hosts: VoterHosts,
 }
 
-/// An agent's part in the succession of voters.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Participation {
-    /// It only learns the list, because it has a server or cannot use its stored votes.
-    #[default]
-    Learner,
-    /// It also votes while it is a voter, and carries out an operator's request.
-    Voter,
-    /// It also takes the place of a voter that is stopping or gone, and hands its own vote over.
-    Successor,
-}
-
-/// An operator's request to make `successor` a voter.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct SuccessionRequest {
-    pub successor: NodeId,
-    /// The voter to remove first, unless the list has a vacancy.
-    pub predecessor: Option<NodeId>,
-    /// The time after which no further ballot is started.
-    pub until: Instant,
-}
-
 /// What a node knows beside the succession's own state.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SuccessionView<'a> {
     /// The cluster according to bootstrap.
     pub(crate) cluster: &'a Cluster,
     pub(crate) membership: &'a Membership,
+    pub(crate) listing: Listing<'a>,
     /// True if gossip is encrypted, so that every member is trusted.
     pub(crate) has_key: bool,
     /// False if a server has listed the voters, or if this node's identity or state is in doubt.
@@ -140,22 +127,6 @@ impl SuccessionMessage {
     }
 }
 
-/// What the operator wants of this node.
-#[derive(Debug, Default)]
-struct Intent {
-    participation: Participation,
-    request: Option<SuccessionRequest>,
-    is_stopping: bool,
-    is_in_maintenance: bool,
-}
-
-impl Intent {
-    /// Returns true if this node changes the voters without being asked.
-    fn is_automatic(&self) -> bool {
-        self.participation == Participation::Successor && !self.is_in_maintenance
-    }
-}
-
 /// The succession's state machine.
 ///
 /// Pass it the peers' messages, and call [`Self::update`] after any change and at [`Self::poll_timeout`]. Store each
@@ -165,24 +136,25 @@ pub(crate) struct Succession {
     me: NodeId,
     started: Instant,
     rng: StdRng,
-    intent: Intent,
+    pub(crate) intent: Intent,
     /// The consensus of the cluster with this id. `None` until a cluster is known.
     current: Option<(ClusterId, Consensus)>,
     stored: Option<SuccessionRecord>,
-    /// The messages that have yet to be sent. They are held back until the state is stored.
+    /// The messages that have yet to be sent. Votes are held back until the state is stored.
     held: Outgoing,
     /// The inquiries and their answers, which depend on no stored state.
     unheld: Vec<(NodeId, Envelope)>,
     /// The latest request for a promise that this node has not agreed to. It may have overtaken the gossip that explains it.
     deferred: Option<(NodeId, Message)>,
-    /// When this node starts its next ballot, if it still has a reason to then.
-    ballot_at: Option<Instant>,
-    /// Number of ballots that this node has started for the current list.
-    attempts: u32,
+    schedule: BallotSchedule,
+    departures: Departures,
+    end_check: EndCheck,
     hosts: VoterHosts,
     inquiry: Inquiry,
     /// Set while this node leads the start of a new list.
     renewal: Option<Renewal>,
+    /// Set while this node announces that it is too new to be listed.
+    new_until: Option<Instant>,
 }
 
 impl Succession {
@@ -197,11 +169,13 @@ impl Succession {
             held: Vec::new(),
             unheld: Vec::new(),
             deferred: None,
-            ballot_at: None,
-            attempts: 0,
+            schedule: BallotSchedule::default(),
+            departures: Departures::default(),
+            end_check: EndCheck::default(),
             hosts: VoterHosts::default(),
             inquiry: Inquiry::default(),
             renewal: None,
+            new_until: None,
         }
     }
 
@@ -227,30 +201,12 @@ impl Succession {
         }
     }
 
-    pub(crate) fn set_request(&mut self, request: Option<SuccessionRequest>) -> bool {
-        let has_changed = self.intent.request != request;
-        self.intent.request = request;
-        has_changed
-    }
-
-    /// Suspends or resumes automatic changes. Returns true if that is news.
-    pub(crate) fn set_maintenance(&mut self, is_on: bool) -> bool {
-        let has_changed = self.intent.is_in_maintenance != is_on;
-        self.intent.is_in_maintenance = is_on;
-        has_changed
-    }
-
-    /// Offers this node's vote to the waiting hosts.
-    pub(crate) fn begin_stop(&mut self) {
-        self.intent.is_stopping = true;
-    }
-
     /// Returns true if this node has a vote that another host can take.
     pub(crate) fn can_hand_over(&self, view: &SuccessionView<'_>) -> bool {
         let Some(list) = self.consensus().map(Consensus::list) else {
             return false;
         };
-        self.intent.is_automatic()
+        self.intent.is_eager()
             && self.may_vote(view)
             && list.voters.contains(&self.me)
             && self.policy(list, view).can_relieve()
@@ -266,7 +222,8 @@ impl Succession {
 
     /// Returns the value of this node's [`ReservedTag::Successor`].
     pub(crate) fn readiness(&self) -> Option<&'static str> {
-        if self.intent.participation != Participation::Successor {
+        let is_unfit = self.intent.is_held_back && !self.is_voter();
+        if self.intent.participation != Participation::Successor || is_unfit {
             return None;
         }
 
@@ -284,10 +241,92 @@ impl Succession {
         Some(announcement::encode(*cluster_id, consensus.announced()?))
     }
 
+    /// Returns the value of this node's [`ReservedTag::VoterNotes`].
+    pub(crate) fn notes(&self, view: &SuccessionView<'_>) -> Option<String> {
+        if !self.may_vote(view) {
+            return None;
+        }
+
+        let list = self.consensus()?.list();
+        // A voter that is leaving permanently is announced while it is still alive.
+        let lacks_voter = !self.departures.gone.is_empty()
+            || self.policy(list, view).live_voters().count() < list.voters.len();
+        let notes = Notes {
+            gone: self.departures.gone.clone(),
+            keeps_voters: lacks_voter && self.is_voter() && self.intent.replace_after.is_none(),
+            is_retiring: self.intent.is_retiring,
+            awaits_listing: self.new_until.is_some(),
+            obstacle: self
+                .renewal
+                .as_ref()
+                .and_then(|renewal| renewal.obstacle.clone()),
+        };
+        notes.encode()
+    }
+
+    /// Adds the state of the agents' own list to `report`.
+    pub(crate) fn describe(&self, view: &SuccessionView<'_>, report: &mut VoterListReport) {
+        let Some(list) = self.consensus().map(Consensus::list) else {
+            return;
+        };
+        let policy = self.policy(list, view);
+
+        report.target_size = policy.target_size;
+        report.is_restarted = list.is_restarted();
+        report.replace_after = self.intent.replace_after;
+        report.has_had_server = view.has_had_server;
+
+        for voter in list.voters.iter().filter(|voter| !policy.is_live(voter)) {
+            if let Some(instance) = self.hosts.instance_of(voter) {
+                report.missing_instances.insert(*voter, instance.to_owned());
+            }
+        }
+        for member in view.membership.active() {
+            let announced = announcement::list_of(member, view.cluster.id);
+            if announced.is_some_and(|theirs| theirs.is_rival_of(list)) {
+                report.rivals.push(member.name.to_string());
+            }
+        }
+    }
+
+    /// Returns those of the `rivals` that have ended. If this node's own cluster may be one, it asks the platform.
+    pub(crate) fn abandoned_clusters(
+        &mut self,
+        rivals: &[InitialConfig],
+        membership: &Membership,
+        now: Instant,
+    ) -> Vec<ClusterId> {
+        let rivalry = Rivalry {
+            rivals,
+            membership,
+            me: self.me,
+            own_cluster: self.current.as_ref().map(|(id, _)| *id),
+            end_check: &self.end_check,
+        };
+        let abandoned = rivalry.abandoned_clusters();
+
+        let is_live = |id: &NodeId| membership.active().any(|member| member.id == *id);
+        let is_remnant = |consensus: &Consensus| {
+            consensus.state().was_voter && !consensus.list().has_majority(is_live)
+        };
+        let may_have_ended = rivalry.has_working_rival()
+            && self.intent.is_eager()
+            && self.own_scope(membership).is_some()
+            && self.consensus().is_some_and(is_remnant);
+        if may_have_ended {
+            self.end_check.ask_if_due(&self.hosts, &mut self.rng, now);
+        } else {
+            self.end_check.stop_asking();
+        }
+        abandoned
+    }
+
     /// Adopts the lists that members announce, and starts a ballot if one is due. `view` is `None` without a cluster.
     pub(crate) fn update(&mut self, view: Option<&SuccessionView<'_>>, now: Instant) {
         let Some(view) = view else {
-            self.ballot_at = None;
+            self.schedule.cancel();
+            self.departures = Departures::default();
+            self.new_until = None;
             self.inquiry = Inquiry::default();
             self.renewal = None;
             return;
@@ -295,10 +334,7 @@ impl Succession {
         self.select_cluster(view.cluster);
 
         for member in view.membership.members.values() {
-            let Some(index) = self.consensus().map(|consensus| consensus.list().index) else {
-                break;
-            };
-            if let Some(list) = announcement::later_list(member, view.cluster.id, index) {
+            if let Some(list) = announcement::list_of(member, view.cluster.id) {
                 self.learn(member.id, &list, view);
             }
         }
@@ -310,8 +346,14 @@ impl Succession {
         self.propose_if_due(view, now);
 
         self.record_hosts(view);
+        self.assess_departures(view, now);
+        self.new_until = self.end_of_wait_for_listing(view, now);
         self.inquire_if_due(view, now);
         self.update_renewal(view, now);
+
+        if self.poll_save().is_some() {
+            self.schedule.record_unsaved(now);
+        }
     }
 
     pub(crate) fn handle_message(
@@ -342,7 +384,32 @@ impl Succession {
     }
 
     pub(crate) fn inventory_request(&self) -> Option<&InventoryRequest> {
-        self.renewal.as_ref()?.request()
+        match &self.renewal {
+            Some(renewal) => renewal.request(),
+            None => self.end_check.request.as_ref(),
+        }
+    }
+
+    /// Handles the answer to the current [`Self::inventory_request`] while a conflict leaves this node without a cluster.
+    pub(crate) fn handle_inventory_in_conflict(
+        &mut self,
+        inventory: &Inventory,
+        membership: &Membership,
+    ) {
+        if let Some(scope) = self.own_scope(membership)
+            && let Some((cluster_id, consensus)) = &self.current
+        {
+            let list = (*cluster_id, consensus.list());
+            self.end_check
+                .handle_inventory(inventory, list, &self.hosts, scope, membership);
+        }
+    }
+
+    /// Handles the failure of the current [`Self::inventory_request`].
+    pub(crate) fn handle_inventory_failure(&mut self, now: Instant) {
+        if let Some(renewal) = &mut self.renewal {
+            renewal.give_up(Obstacle::NoInventory, now);
+        }
     }
 
     /// Continues a renewal with the answer to the current [`Self::inventory_request`].
@@ -352,10 +419,11 @@ impl Succession {
         view: &SuccessionView<'_>,
         now: Instant,
     ) {
+        let membership = view.membership;
         let Some(new_voters) = self.renewed_voters(view) else {
             return;
         };
-        let Some(scope) = self.own_scope(view) else {
+        let Some(scope) = self.own_scope(membership) else {
             return;
         };
         let Some(renewal) = &mut self.renewal else {
@@ -367,7 +435,7 @@ impl Succession {
 
         let old_voters = consensus.list().voters.clone();
         let view = RenewalView {
-            membership: view.membership,
+            membership,
             hosts: &self.hosts,
             scope,
             new_voters,
@@ -376,14 +444,21 @@ impl Succession {
 
         if consensus.list().voters != old_voters {
             tracing::warn!("most voters are terminated, so the remaining hosts start a new list");
-            self.on_new_list();
+            self.on_new_list(membership);
         }
         self.hold(messages);
     }
 
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         let renewal = self.renewal.as_ref().map(Renewal::poll_timeout);
-        let deadlines = [self.ballot_at, self.inquiry.poll_timeout(), renewal];
+        let deadlines = [
+            self.schedule.poll_timeout(),
+            self.departures.poll_timeout(),
+            self.inquiry.poll_timeout(),
+            self.end_check.retry_at,
+            self.new_until,
+            renewal,
+        ];
         deadlines.into_iter().flatten().min()
     }
 
@@ -408,8 +483,9 @@ impl Succession {
         })
     }
 
-    pub(crate) fn saved(&mut self, record: SuccessionRecord) {
+    pub(crate) fn saved(&mut self, record: SuccessionRecord, now: Instant) {
         self.stored = Some(record);
+        self.schedule.record_saved(now);
     }
 
     /// Returns the next encoded message for another node. No vote is sent while the state is not stored.
@@ -421,13 +497,18 @@ impl Succession {
 
     fn release_message(&mut self) -> Option<(NodeId, Envelope)> {
         let (cluster_id, _) = self.current.as_ref()?;
-        let position = self.held.iter().position(|(to, _)| *to != self.me)?;
-        if self.poll_save().is_some() {
-            return None;
-        }
+        let position = self.next_releasable(|to| to != self.me)?;
 
         let (to, message) = self.held.remove(position);
         Some((to, Envelope::Succession(*cluster_id, message)))
+    }
+
+    /// Returns the position of the first message to such a recipient that need not wait for the disk.
+    fn next_releasable(&self, is_recipient: impl Fn(NodeId) -> bool) -> Option<usize> {
+        let is_stored = self.poll_save().is_none();
+        self.held.iter().position(|(to, message)| {
+            is_recipient(*to) && (is_stored || !message.body.needs_stored_state())
+        })
     }
 
     fn consensus(&self) -> Option<&Consensus> {
@@ -469,7 +550,7 @@ impl Succession {
     fn policy<'a>(&self, list: &'a VoterList, view: &SuccessionView<'a>) -> Policy<'a> {
         Policy {
             list,
-            target_size: target_size(view.cluster),
+            target_size: target_size(list, view.cluster, view.membership),
             membership: view.membership,
             started: self.started,
         }
@@ -481,20 +562,22 @@ impl Succession {
     }
 
     fn may_vote(&self, view: &SuccessionView<'_>) -> bool {
-        self.intent.participation != Participation::Learner
-            && view.may_change
-            && is_serverless(view.cluster, view.membership)
+        let takes_part = matches!(
+            self.intent.participation,
+            Participation::Voter | Participation::Successor
+        );
+        takes_part && view.may_change
     }
 
     /// Adopts `list` if it is later than this node's, and `from`, which reports that it has been chosen, can be
     /// trusted. With a gossip key, every member is trusted. Without one, any host can join and make that claim, so it
-    /// is believed only if `from` is a voter, if this node has voted for that list, or if no majority of the voters is
-    /// alive to ask.
+    /// is believed only if `from` is a voter, if this node has voted for that list, if no majority of the voters is alive
+    /// to ask, or if the list has been restarted by hosts that the providers list.
     fn learn(&mut self, from: NodeId, list: &VoterList, view: &SuccessionView<'_>) {
         let Some(state) = self.consensus().map(Consensus::state) else {
             return;
         };
-        if list.index <= state.list.index {
+        if !list.outranks(&state.list) {
             return;
         }
 
@@ -506,21 +589,26 @@ impl Succession {
         let is_trusted = view.has_key
             || state.list.voters.contains(&from)
             || is_own_vote
-            || !self.policy(&state.list, view).has_live_majority();
+            || !self.policy(&state.list, view).has_live_majority()
+            || (list.is_restarted() && is_announced_by_listed_majority(list, view));
 
         if is_trusted && let Some((_, consensus)) = &mut self.current {
             consensus.learn(list);
-            self.on_new_list();
+            self.on_new_list(view.membership);
         }
     }
 
-    fn on_new_list(&mut self) {
-        self.attempts = 0;
-        self.ballot_at = None;
+    fn on_new_list(&mut self, membership: &Membership) {
+        self.schedule.cancel();
 
         if let Some(VoterList { index, voters }) = self.consensus().map(Consensus::list) {
+            let names = voters.iter().map(|id| match membership.members.get(id) {
+                Some(member) => member.name.to_string(),
+                None => id.to_string(),
+            });
             tracing::info!(
                 index,
+                names = %DisplayList(names.collect()),
                 voters = %DisplayList(voters.iter().collect()),
                 "the agents have agreed on a new list of voters"
             );
@@ -548,7 +636,7 @@ impl Succession {
         }
         // A ballot that advances is not started again, however slow the voters' disks are.
         if matches!(message.body, Body::Promise(..)) && message.list == list {
-            self.ballot_at = self.ballot_at.max(Some(now + 2 * BALLOT_TIMEOUT));
+            self.schedule.record_progress(now);
         }
         if matches!(message.body, Body::RollCall(_)) && view.has_had_server {
             return;
@@ -562,7 +650,7 @@ impl Succession {
         let replies = consensus.handle(from, message, |next| policy.agrees(from, next, now));
 
         if consensus.list().index != list.index {
-            self.on_new_list();
+            self.on_new_list(view.membership);
         }
         self.hold(replies);
     }
@@ -572,29 +660,47 @@ impl Succession {
         self.held.truncate(MAX_HELD_MESSAGES);
     }
 
-    /// Handles the messages from this node to itself. Like any others, they wait until the state is stored.
+    /// Handles the messages from this node to itself. Its votes too wait until the state is stored.
     fn deliver_own_messages(&mut self, view: &SuccessionView<'_>, now: Instant) {
-        while let Some(position) = self.held.iter().position(|(to, _)| *to == self.me) {
-            if self.poll_save().is_some() {
-                return;
-            }
+        while let Some(position) = self.next_releasable(|to| to == self.me) {
             let (_, message) = self.held.remove(position);
             self.process(self.me, message, view, now);
         }
     }
 
-    fn own_scope<'a>(&self, view: &SuccessionView<'a>) -> Option<&'a str> {
-        ReservedTag::Scope.of(&view.membership.members.get(&self.me)?.tags)
+    fn own_scope<'a>(&self, membership: &'a Membership) -> Option<&'a str> {
+        ReservedTag::Scope.of(&membership.members.get(&self.me)?.tags)
     }
 
-    /// Keeps the voters' hosts up to date, in a cluster where some agent could use them.
+    /// Keeps the voters' hosts up to date, while the agents keep the list.
     fn record_hosts(&mut self, view: &SuccessionView<'_>) {
-        let mut servers = view.membership.active_servers();
-        let is_needed = !self.hosts.is_empty() || servers.any(replaces_voters);
+        let is_needed = !self.hosts.is_empty() || self.may_vote(view);
 
         if is_needed && let Some((_, consensus)) = &self.current {
             self.hosts.update(&consensus.list().voters, view.membership);
         }
+    }
+
+    fn assess_departures(&mut self, view: &SuccessionView<'_>, now: Instant) {
+        self.departures = match self.consensus() {
+            Some(consensus) if self.is_voter() && self.may_vote(view) => {
+                let policy = self.policy(consensus.list(), view);
+                let timeout = self.intent.replace_after;
+                self.departures
+                    .assess(&policy, &self.hosts, view.listing, timeout, now)
+            }
+            Some(_) | None => Departures::default(),
+        };
+    }
+
+    /// Returns until when this host counts as new, if the platform lists the voters but not yet this host.
+    fn end_of_wait_for_listing(&self, view: &SuccessionView<'_>, now: Instant) -> Option<Instant> {
+        let end = self.started + NEW_HOST_TIME;
+        let is_waiting = now < end
+            && self.intent.participation == Participation::Successor
+            && !self.hosts.is_empty()
+            && self.own_scope(view.membership).is_none();
+        is_waiting.then_some(end)
     }
 
     fn inquire_if_due(&mut self, view: &SuccessionView<'_>, now: Instant) {
@@ -615,8 +721,9 @@ impl Succession {
         };
 
         let policy = self.policy(list, view);
-        let is_untraceable = |voter| !policy.is_live(voter) && !self.hosts.knows(voter);
-        self.own_scope(view).is_some()
+        let is_untraceable =
+            |voter| !policy.is_live(voter) && self.hosts.instance_of(voter).is_none();
+        self.own_scope(view.membership).is_some()
             && self.may_vote(view)
             && list.voters.iter().any(is_untraceable)
     }
@@ -630,7 +737,7 @@ impl Succession {
 
     /// Returns the voters of a new list, if this node should try to start one.
     fn renewed_voters(&self, view: &SuccessionView<'_>) -> Option<Voters> {
-        if !self.intent.is_automatic() || view.has_had_server || !self.may_vote(view) {
+        if !self.intent.is_eager() || view.has_had_server || !self.may_vote(view) {
             return None;
         }
         self.policy(self.consensus()?.list(), view)
@@ -650,86 +757,51 @@ impl Succession {
 
     /// Schedules a ballot if this node wants a change, and starts it once it is due.
     fn propose_if_due(&mut self, view: &SuccessionView<'_>, now: Instant) {
-        let Some((voters, earliest)) = self.next_proposal(view, now) else {
-            self.ballot_at = None;
+        let Some(proposal) = self.next_proposal(view, now) else {
+            self.schedule.cancel();
             return;
         };
 
-        // The first ballot is scheduled after a random delay that grows with the number of servers, so that waiting
-        // hosts rarely compete.
-        let servers = u32::try_from(view.membership.active_servers().count()).unwrap_or(u32::MAX);
-        let stagger = if voters.len() == target_size(view.cluster) && self.is_voter() {
-            // Only the voters compete to complete a handover.
-            VOTER_STAGGER
-        } else {
-            STAGGER_PER_SERVER
-                .saturating_mul(servers.max(1))
-                .min(MAX_STAGGER)
-        };
-
-        // A handover cannot wait for a ballot that was scheduled for a later change.
-        let earliest = earliest.max(now);
-        if self.attempts == 0 && self.ballot_at.is_some_and(|at| at > earliest + stagger) {
-            self.ballot_at = None;
+        let servers = view.membership.active_servers().count();
+        let is_due = self
+            .schedule
+            .poll_ballot(&proposal, servers, &mut self.rng, now);
+        if is_due && let Some((_, consensus)) = &mut self.current {
+            let requests = consensus.propose(proposal.voters, self.rng.next_u64());
+            self.hold(requests);
+            self.deliver_own_messages(view, now);
         }
-        let Some(ballot_at) = self.ballot_at else {
-            let delay = self.rng.random_range(stagger / 20..=stagger);
-            self.ballot_at = Some(earliest + delay);
-            return;
-        };
-        if now < ballot_at {
-            return;
-        }
-
-        // The retry is scheduled now, and a new list cancels it.
-        let backoff = RETRY_BACKOFF.wait(self.attempts, &mut self.rng);
-        self.ballot_at = Some(now + BALLOT_TIMEOUT + backoff);
-        self.attempts = self.attempts.saturating_add(1);
-
-        let Some((_, consensus)) = &mut self.current else {
-            return;
-        };
-        let requests = consensus.propose(voters, self.rng.next_u64());
-        self.hold(requests);
-        self.deliver_own_messages(view, now);
     }
 
-    /// Returns the list that this node wants next, and the time from which it may propose it. An operator's unexpired
-    /// request takes precedence over this node's own wish to become a voter. Returns `None` if no change is wanted, if
-    /// this node may not vote, or if no majority of the voters is alive.
-    fn next_proposal(&self, view: &SuccessionView<'_>, now: Instant) -> Option<(Voters, Instant)> {
+    /// Returns the change that this node wants, if it may vote and a majority of the voters is alive.
+    fn next_proposal(&self, view: &SuccessionView<'_>, now: Instant) -> Option<Proposal> {
         let state = self.consensus()?.state();
         let policy = self.policy(&state.list, view);
 
-        let request = self.intent.request.filter(|request| now < request.until);
-        let mut proposal = if self.intent.is_stopping {
-            // It might be gone before it has told the others of the result.
+        // A node that is stopping might be gone before it has told the others of the result.
+        if self.intent.is_stopping || !self.may_vote(view) || !policy.has_live_majority() {
             return None;
-        } else if let Some(voters) = policy.without_surplus() {
-            // Rival ballots cost writes, so a waiting host steps in only if the voters do not, as when all are stopping.
-            if self.is_voter() {
-                Some((voters, now))
-            } else {
-                self.intent
-                    .is_automatic()
-                    .then_some((voters, now + BALLOT_TIMEOUT))
-            }
-        } else if let Some(request) = request {
-            policy.next_step(request.successor, request.predecessor)
-        } else if self.intent.is_automatic() {
-            policy.next_step(self.me, None)
-        } else {
-            None
-        };
+        }
+        if let Some(proposal) = self.intent.proposal(self.me, &policy, now) {
+            return Some(proposal);
+        }
 
         // A vote that this node has accepted, but that has not led to a new list, belongs to a ballot that may have
         // been interrupted. Proposing the current voters again settles that ballot.
-        if proposal.is_none() && state.accepted.is_some() {
-            proposal = Some((state.list.voters.clone(), now + SETTLE_DELAY));
-        }
-
-        let proposal = proposal?;
-        let may_propose = self.may_vote(view) && policy.has_live_majority();
-        may_propose.then_some(proposal)
+        state.accepted.is_some().then(|| Proposal {
+            voters: state.list.voters.clone(),
+            earliest: self.started,
+            turn: SETTLE_TURN,
+        })
     }
+}
+
+/// Returns true if most voters of `list` announce it, and are alive at addresses that the providers list.
+fn is_announced_by_listed_majority(list: &VoterList, view: &SuccessionView<'_>) -> bool {
+    let confirms = |member: &Member| {
+        member.status.is_active()
+            && view.listing.seeds.contains_key(&member.addr)
+            && announcement::list_of(member, view.cluster.id).as_ref() == Some(list)
+    };
+    list.has_majority(|id| view.membership.members.get(id).is_some_and(confirms))
 }

@@ -628,6 +628,12 @@ fn routes() -> Vec<Route> {
             join_leave::leave,
         )
         .response_body::<api::LeaveResponse>(),
+        post(
+            "/v1/leave/for-good",
+            "leave permanently, so that a waiting host takes this one's place on the agents' list of voters",
+            join_leave::leave_for_good,
+        )
+        .response_body::<api::LeaveResponse>(),
     ]);
     routes.extend(keyring_routes());
     routes.extend(vec![

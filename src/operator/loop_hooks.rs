@@ -221,7 +221,9 @@ impl LoopHooks {
         state
             .status
             .set_unreachable(machine.gossip().unreachable_members());
+        state.status.set_voter_list(machine.voter_list());
 
+        machine.set_replace_after(state.status.get().replace_after);
         state.cloud.exchange_inventory(machine, now);
 
         // A member whose instance the cloud confirms as terminated is dropped from the member list without waiting for

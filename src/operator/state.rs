@@ -64,6 +64,10 @@ impl OperatorState {
         self.repair.get().verdict.index
     }
 
+    pub(crate) fn voter_list(&self) -> chronik_core::succession::VoterListReport {
+        self.status.get().voter_list.clone()
+    }
+
     pub(crate) fn is_removal_recorded(&self, node: NodeId) -> bool {
         self.repair.get().shared.history.keeps_out(node).is_some()
     }

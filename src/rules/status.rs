@@ -5,14 +5,15 @@
 //! The command line, the web page, health checks, metrics, events and the simulator all read that status.
 
 mod advice;
+mod agent_voters;
 mod cluster_problems;
 mod condition;
 mod facts;
+mod ignored_settings;
 mod local_problems;
 mod pending_recovery;
 mod problem;
 mod reason_advice;
-mod serverless;
 mod situation;
 mod voter_problems;
 mod voters;
@@ -31,11 +32,11 @@ use self::{
 };
 pub use self::{
     advice::{Advice, LastResort, Platform, Task, list},
+    agent_voters::concerns_only_servers,
     condition::Condition,
-    facts::{Backups, Facts, LocalServer, Probe, ProbedMember, Settings, shows_no_server},
+    facts::{Backups, Facts, Leadership, LocalServer, Probe, ProbedMember, Settings},
     problem::Problem,
     reason_advice::ReasonContext,
-    serverless::concerns_only_servers,
     voters::{Progress, ServerStatus, VoterState},
 };
 pub use chronik_core::problem_code::{Code, catalogue};
@@ -195,6 +196,11 @@ impl Situation<'_> {
     fn quorate_summary(&self) -> String {
         let count = self.describe_alive_voters();
         let tolerated = self.failures_tolerated();
+        if tolerated > 0 && self.facts.cluster_of_agents().is_some() {
+            let failures = plural(tolerated, "failure");
+            return format!("{count}. The agents' quorum survives {failures}.");
+        }
+
         // This is true if the verdict reports data that is not replicated, which even one failure makes unavailable.
         let has_single_copy = self.has_single_copy();
 
@@ -210,7 +216,7 @@ impl Situation<'_> {
 
         // The tolerance can be zero although more voters are alive than a quorum needs, as when one of them lags.
         let has_spare_voter = self.available > self.facts.quorum.required;
-        if self.has_only_agents {
+        if self.facts.cluster_of_agents().is_some() {
             format!("{count}. One more failure ends the quorum.")
         } else if !has_spare_voter {
             format!("{count}. One more failure stops the cluster.")
@@ -274,7 +280,7 @@ impl Situation<'_> {
 
     /// Returns whether the cluster accepts writes, or `None` if this agent cannot tell.
     fn is_writable(&self) -> Option<bool> {
-        if self.has_only_agents {
+        if self.has_only_agents || self.facts.cluster_of_agents().is_some() {
             return None;
         }
 

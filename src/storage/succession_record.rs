@@ -1,6 +1,6 @@
 //! Stores the voters that the agents have agreed on in a cluster without a server, and this node's vote on the next list.
 
-use std::{io, path::Path};
+use std::{io, panic::resume_unwind, path::Path, thread};
 
 use chronik_core::succession::{SuccessionRecord, VoterHosts};
 use serde::{Deserialize, Serialize};
@@ -65,22 +65,26 @@ pub(crate) fn remove(state_dir: &Path) -> Result<(), StateError> {
         })
 }
 
+/// Writes both files at once, because a handover waits for each sync. Either may be older than the other after a crash.
 pub(crate) fn save(state_dir: &Path, record: SuccessionRecord) -> io::Result<()> {
-    if record.hosts != load_hosts(state_dir) {
-        let stored = StoredHosts {
-            version: VOTER_HOSTS.version(),
-            hosts: record.hosts.clone(),
-        };
-        VOTER_HOSTS.write(state_dir, &stored)?;
+    let hosts = StoredHosts {
+        version: VOTER_HOSTS.version(),
+        hosts: record.hosts.clone(),
+    };
+    let stored = Stored {
+        version: SUCCESSION.version(),
+        record,
+    };
+    if hosts.hosts == load_hosts(state_dir) {
+        return SUCCESSION.write(state_dir, &stored);
     }
 
-    SUCCESSION.write(
-        state_dir,
-        &Stored {
-            version: SUCCESSION.version(),
-            record,
-        },
-    )
+    thread::scope(|scope| {
+        let writer =
+            thread::Builder::new().spawn_scoped(scope, || VOTER_HOSTS.write(state_dir, &hosts))?;
+        SUCCESSION.write(state_dir, &stored)?;
+        writer.join().unwrap_or_else(|panic| resume_unwind(panic))
+    })
 }
 
 #[cfg(test)]

@@ -218,6 +218,76 @@ fn agent_that_restarts_without_its_state_is_no_problem() {
     wait_for_status(&watcher, "HEALTHY");
 }
 
+#[test]
+fn vote_of_a_host_that_leaves_for_good_passes_on_without_any_flag() {
+    let [a, _b, leaver] = start_trio(&[]);
+    wait_for_voters(&leaver, FOUNDERS);
+    wait_for_voters(&a, FOUNDERS);
+    assert_eq!(a.get("/v1/quorum").json()["voter_source"], "agents");
+    let status = wait_for_status(&a, "The agents' quorum survives 1 failure.");
+    assert!(
+        status.contains("nothing but the agents is checked"),
+        "{status}"
+    );
+
+    assert_succeeds(&leaver, "leave --for-good");
+    let status = wait_for_status(&a, "it has left permanently");
+    assert!(!status.contains("systemctl"), "{status}");
+
+    let refused = run_cli_on(&a, "leave --for-good");
+    assert_eq!(refused.code, 1, "{refused:?}");
+    assert!(
+        refused.stderr.contains("would end the quorum"),
+        "{refused:?}"
+    );
+
+    let successor = start_beside("x", &a, &[]);
+    wait_for_voters(&successor, ["a", "b", "x"]);
+    assert_eq!(
+        sorted_names(&bootstrap_response(&successor)["voters"]),
+        ["a", "b", "x"]
+    );
+}
+
+#[test]
+fn status_names_the_settings_that_keep_the_voters_as_they_are() {
+    let [a, _b, leaver] = start_trio(&["--replace-failed=never"]);
+    wait_for_voters(&leaver, FOUNDERS);
+    let spare = start_beside("x", &a, &["--bootstrap-expect=5"]);
+
+    assert_succeeds(&leaver, "leave --for-good");
+
+    let status = wait_for_status(&spare, "because --replace-failed is never on");
+    assert!(
+        status.contains("--bootstrap-expect is 5, but the cluster has 3 voters"),
+        "{status}"
+    );
+    assert!(status.contains("set the same value on a and b"), "{status}");
+    assert_succeeds(&spare, "voters replace c --yes");
+    wait_for_voters(&spare, ["a", "b", "x"]);
+}
+
+#[test]
+fn server_that_reports_its_data_leaves_the_voters_to_the_agents_until_it_lists_them() {
+    let [a, _b, stopped] = start_founders(&[]);
+    let spare = start_spare("x", &a, &[]);
+    let cluster_id = bootstrap_response(&a)["cluster_id"].clone();
+    let data = format!(r#"{{"server_id":"a","has_state":true,"cluster_id":{cluster_id}}}"#);
+    assert_eq!(a.put("/v1/server", &data).status(), 200);
+
+    stopped.signal("TERM");
+    wait_for_voters(&spare, ["a", "b", "x"]);
+
+    let list = format!(
+        r#"{{"cluster_id":{cluster_id},"voters":[{{"ordinal":1}},{{"ordinal":2}},{{"ordinal":3}}]}}"#
+    );
+    assert_eq!(a.put("/v1/bootstrap/established", &list).status(), 200);
+    wait_for_status(&spare, "--replace-voters has no effect");
+    let quorum = spare.get("/v1/quorum").json();
+    assert_eq!(quorum["voter_source"], "server");
+    assert_eq!(sorted_names(&quorum["voter_list"]), FOUNDERS);
+}
+
 fn start_founders(flags: &[&str]) -> [AgentProcess; 3] {
     let founders = start_trio(&[flags, &["--replace-voters"]].concat());
     for founder in &founders {
@@ -227,17 +297,17 @@ fn start_founders(flags: &[&str]) -> [AgentProcess; 3] {
 }
 
 fn start_spare(name: &str, seed: &AgentProcess, flags: &[&str]) -> AgentProcess {
-    let seed = seed.get("/v1/self").json();
-    let common = [
-        "--join",
-        seed["addr"].as_str().unwrap(),
-        "--bootstrap-expect=3",
-        "--replace-voters",
-    ];
+    let common = ["--bootstrap-expect=3", "--replace-voters"];
 
-    let agent = start(name, &loopback().to_string(), &[flags, &common].concat());
+    let agent = start_beside(name, seed, &[flags, &common].concat());
     wait_for_voters(&agent, FOUNDERS);
     agent
+}
+
+fn start_beside(name: &str, seed: &AgentProcess, flags: &[&str]) -> AgentProcess {
+    let seed = seed.get("/v1/self").json();
+    let join = ["--join", seed["addr"].as_str().unwrap()];
+    start(name, &loopback().to_string(), &[flags, &join].concat())
 }
 
 /// Starts three successors, and stops all founders at once. Returns the founders and the successors.

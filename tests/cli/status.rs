@@ -43,7 +43,7 @@ fn status_follows_a_cluster_from_healthy_to_unavailable() {
     let (mut agents, _) = establish_cluster(&slots);
 
     let healthy = await_health_and_problems(&agents[WATCHER], "healthy", &[]);
-    let summary = "HEALTHY: 3 of 3 voters are alive. The cluster can tolerate 1 failure.\nThis view is partial: ";
+    let summary = "HEALTHY: 3 of 3 voters are alive. The agents' quorum survives 1 failure.\nThis view is partial: ";
     assert_eq!(healthy.code, 0, "{healthy:?}");
     assert!(healthy.stdout.starts_with(summary), "{healthy:?}");
 

@@ -113,6 +113,16 @@ fn samples_join_a_member_and_forget_it_after_it_leaves() {
     });
 
     samples.send_and_compare("DELETE /v1/members/{id}", &staying);
+
+    let voter = start("voter", &loopback().to_string(), &["--bootstrap-expect=1"]);
+    poll_until(TIMEOUT, || {
+        let quorum = voter.get("/v1/quorum").json();
+        (quorum["has_quorum"] == true)
+            .then_some(())
+            .ok_or(quorum.to_string())
+    });
+    samples.send_and_compare("POST /v1/leave/for-good", &voter);
+
     // Any other sample on the page is checked too.
     samples.send_and_compare_remaining(&staying);
 }

@@ -8,13 +8,14 @@ use std::{
 
 use chronik_core::{
     membership::{Member, MemberStatus},
+    mode::shows_server,
     node::Role,
 };
 
 use crate::{
     endpoint_check,
     net::port_probes::{Port, PortState, PortStates, on_host_of},
-    server_list::{UsableServer, shows_server},
+    server_list::UsableServer,
     view::{Completeness, UsableMember},
 };
 

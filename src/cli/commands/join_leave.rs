@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
-use chronik_core::node::NodeId;
+use chronik_core::{
+    membership::ReservedTag, mode::VoterSource, node::NodeId, succession::HANDOVER_TIMEOUT,
+};
 use clap::{ArgGroup, Args};
+use serde::Deserialize;
 
 use super::members::enum_parser;
 use crate::{
@@ -63,7 +65,7 @@ pub struct LeaveArgs {
     /// Remove the local server from the server cluster before stopping
     ///
     /// The agent stops only once the server has been removed. Use this to decommission a host, never for a rolling
-    /// restart. With --replace-voters, this is a plain leave. Any other agent without a server refuses it.
+    /// restart. If the agents keep the list of voters, it frees this host's vote for a waiting host instead.
     #[arg(long)]
     for_good: bool,
     /// Remove the local server only if its StatefulSet is being scaled down, and keep the agent running
@@ -111,14 +113,28 @@ pub(crate) async fn leave(
         }
     }
 
-    // Without a server there is nothing to remove, and any leave hands the vote over.
-    let hands_over =
-        args.for_good && myself.driver.is_none() && client.peek_bootstrap().await?.serverless;
-    if hands_over {
-        warn_of_quorum_loss(&client, myself.id, output).await?;
+    // Without a server's list there is nothing to remove.
+    let vote = if args.for_good && myself.driver.is_none() {
+        OwnVote::read(&client, &myself).await?
+    } else {
+        OwnVote::default()
+    };
+    if vote.is_kept_by_agents && vote.is_needed {
+        if !vote.is_handed_over {
+            writeln!(
+                output.err,
+                "this would end the quorum permanently: first bring back or replace the missing \
+                 voters, or lower --bootstrap-expect"
+            )?;
+            return Ok(Outcome::Failed);
+        }
+        writeln!(
+            output.err,
+            "warning: this ends the quorum, unless a waiting host takes the vote: check the status on another host"
+        )?;
     }
 
-    let removes_server = (args.for_good && !hands_over) || args.if_scaled_down;
+    let removes_server = (args.for_good && !vote.is_kept_by_agents) || args.if_scaled_down;
     if removes_server {
         // The driver is the part of the agent that polls the server and changes its membership. It is absent without
         // `--server`, and until its first poll has ended. Both cases get the same message.
@@ -159,31 +175,60 @@ pub(crate) async fn leave(
         }
     }
 
-    client.post_bytes("/v1/leave", Bytes::new()).await?;
+    // A handover can outlast the usual timeout.
+    let path = if vote.can_retire {
+        "/v1/leave/for-good"
+    } else {
+        "/v1/leave"
+    };
+    client.post_within(path, HANDOVER_TIMEOUT).await?;
     writeln!(output.out, "the agent has left and is stopping")?;
+    if vote.can_retire {
+        writeln!(
+            output.out,
+            "if a server runs on this host, remove it from its cluster with its own tool"
+        )?;
+    }
     Ok(Outcome::Done)
 }
 
-/// Warns if `leaver` has a vote that the quorum needs. This is for a cluster without a server, whose list of voters never shrinks.
-async fn warn_of_quorum_loss(
-    client: &Client,
-    leaver: NodeId,
-    output: &mut Output<'_>,
-) -> Result<(), CliError> {
-    let quorum: api::Quorum = client.get_json("/v1/quorum").await?;
-    let voters = client.peek_bootstrap().await?.voters;
-    let is_voter = voters
-        .iter()
-        .flatten()
-        .any(|voter| voter.id == Some(leaver));
+/// What a permanent leave means for the vote of a host without a driver.
+#[derive(Default)]
+struct OwnVote {
+    is_kept_by_agents: bool,
+    /// False for an agent of release 0.7.0, which cannot announce that it will not return.
+    can_retire: bool,
+    /// True with `--replace-voters`.
+    is_handed_over: bool,
+    /// True if the quorum ends without it.
+    is_needed: bool,
+}
 
-    if is_voter && quorum.voters_alive == quorum.required {
-        writeln!(
-            output.err,
-            "warning: this ends the quorum, unless a waiting host takes the vote: check the status on another host"
-        )?;
+impl OwnVote {
+    async fn read(client: &Client, myself: &api::LocalAgentInfo) -> Result<Self, CliError> {
+        #[derive(Deserialize)]
+        struct Response {
+            #[serde(flatten)]
+            quorum: api::Quorum,
+            voter_source: Option<VoterSource>,
+        }
+
+        let Response {
+            quorum,
+            voter_source,
+        } = client.get_json("/v1/quorum").await?;
+        let decision = client.peek_bootstrap().await?;
+
+        // Nobody could replace the only voter.
+        let can_retire = voter_source == Some(VoterSource::Agents) && quorum.voters > 1;
+        let is_voter = decision.me.is_some_and(|me| me.voter);
+        Ok(Self {
+            is_kept_by_agents: can_retire || decision.serverless,
+            can_retire,
+            is_handed_over: ReservedTag::Successor.of(&myself.tags).is_some(),
+            is_needed: is_voter && quorum.voters_alive == quorum.required,
+        })
     }
-    Ok(())
 }
 
 /// Waits for a server that only its agent can tell to stop, and that might otherwise join again.

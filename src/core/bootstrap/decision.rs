@@ -14,6 +14,7 @@ mod replaced_founders;
 pub(crate) mod reused_endpoint;
 pub(crate) mod rollback_guard;
 pub(crate) mod snapshot_restore;
+pub(crate) mod successors;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -157,7 +158,8 @@ impl DecisionContext<'_> {
         match cluster {
             Some(cluster) => {
                 let decision = self.decide_for_cluster(cluster);
-                replaced_founders::adapt(self.inputs, self.active, cluster, decision)
+                let empty_server = self.classify_empty_server(cluster.id);
+                replaced_founders::adapt(self.inputs, self.active, cluster, empty_server, decision)
             }
             None => Decision::Wait {
                 reasons: self.reasons_without_cluster(waiting),

@@ -4,6 +4,7 @@
 //! - `snapshot_restore` checks that restored data starts only after `adopt`.
 //! - `learner_join` checks that an emptied learner joins as a new member.
 //! - `reinstalled_host` checks that an empty server never takes over a voter's endpoint.
+//! - `replaced_voters` checks that the agents' own list neither holds data back nor allows an unsafe start.
 //! - `expired_history` checks that a former voter stays out after its reports have expired.
 //!
 //! Each rule has a mutant that the checker must catch.
@@ -13,4 +14,5 @@ mod expired_history;
 mod learner_join;
 pub(crate) mod paxos;
 mod reinstalled_host;
+mod replaced_voters;
 mod snapshot_restore;

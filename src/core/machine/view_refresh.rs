@@ -2,16 +2,19 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Instant};
 
-use super::{Machine, peer_view::may_vote, rpc_dispatch, voter_succession, zone_of};
+use super::{Machine, peer_view::may_vote, rpc_dispatch, voter_succession::Surroundings, zone_of};
 use crate::{
     bootstrap::{Certificate, Contact, FounderExpectation, PeerView, Status},
     escape::shown,
     gossip::{self, MetadataTooLarge},
-    membership::{BootstrapSummary, Member, MemberStatus, Metadata, ReservedTag, datacenter},
+    membership::{
+        BootstrapSummary, Member, MemberStatus, Metadata, ReservedTag, datacenter,
+        held_back::HeldBack,
+    },
     membership_rpc::AgentStatusReport,
     node::{Endpoints, NodeId, Role, Tags},
     quorum::Quorum,
-    succession::{self, Inventory, SuccessionMessage},
+    succession::{Inventory, Listing, SuccessionMessage},
 };
 
 /// Maximum number of servers that an agent pings at once because it must be in direct contact with them to bootstrap.
@@ -19,6 +22,22 @@ const MAX_CONTACTED_SERVERS: usize = 16;
 /// Largest number of members for which bootstrap's view is rebuilt after every change. In larger clusters, observers
 /// that join are added once a second, because rebuilding the view for each of them takes quadratic time.
 const MAX_EAGERLY_REFRESHED_MEMBERS: usize = 16;
+
+/// Borrows the [`Surroundings`] field by field. Unlike a method, this leaves the succession free to be changed.
+macro_rules! surroundings {
+    ($machine:ident) => {
+        Surroundings {
+            bootstrap: &$machine.bootstrap,
+            membership: &$machine.membership,
+            listing: Listing {
+                seeds: &$machine.seeds.listed,
+                is_complete: !$machine.seeds.wait.coverage.is_partial,
+            },
+            has_key: $machine.gossip.keyring().is_some(),
+            is_duplicate: $machine.duplicate.is_some(),
+        }
+    };
+}
 
 impl Machine {
     /// Stops advertising the local server as either up or down, because the driver cannot determine its state.
@@ -272,33 +291,20 @@ impl Machine {
         message: SuccessionMessage,
         now: Instant,
     ) {
-        // While another agent uses this node's id, the view forbids changes to the voters.
-        let is_duplicate = self.duplicate.is_some();
-        if let Some(view) = voter_succession::view(
-            &self.bootstrap,
-            &self.gossip,
-            &self.membership,
-            &self.succession,
-            is_duplicate,
-        ) {
-            self.succession.handle_message(from, message, &view, now);
+        if let Some(view) = surroundings!(self).view(&self.voters.succession) {
+            self.voters
+                .succession
+                .handle_message(from, message, &view, now);
             self.refresh_tracker.mark_outdated();
         }
     }
 
     /// Returns true if this node has a vote that a waiting host can take. After [`Self::begin_handover`], the leave should
-    /// wait for as long as this holds, up to [`succession::HANDOVER_TIMEOUT`].
+    /// wait for as long as this holds, up to [`crate::succession::HANDOVER_TIMEOUT`].
     #[doc(hidden)]
     pub fn can_hand_over(&self) -> bool {
-        let is_duplicate = self.duplicate.is_some();
-        let view = voter_succession::view(
-            &self.bootstrap,
-            &self.gossip,
-            &self.membership,
-            &self.succession,
-            is_duplicate,
-        );
-        view.is_some_and(|view| self.succession.can_hand_over(&view))
+        let view = surroundings!(self).view(&self.voters.succession);
+        view.is_some_and(|view| self.voters.succession.can_hand_over(&view))
     }
 
     /// Handles the answer to [`Self::inventory_request`]. One to an earlier request is ignored.
@@ -309,15 +315,25 @@ impl Machine {
             return;
         }
 
-        let is_duplicate = self.duplicate.is_some();
-        if let Some(view) = voter_succession::view(
-            &self.bootstrap,
-            &self.gossip,
-            &self.membership,
-            &self.succession,
-            is_duplicate,
-        ) {
-            self.succession.handle_inventory(inventory, &view, now);
+        match surroundings!(self).view(&self.voters.succession) {
+            Some(view) => self
+                .voters
+                .succession
+                .handle_inventory(inventory, &view, now),
+            None => self
+                .voters
+                .succession
+                .handle_inventory_in_conflict(inventory, &self.membership),
+        }
+        self.refresh_tracker.mark_outdated();
+    }
+
+    /// Handles the failure of the [`Self::inventory_request`] with this `number`.
+    #[doc(hidden)]
+    pub fn handle_inventory_failure(&mut self, number: u64, now: Instant) {
+        let awaited = self.inventory_request().map(|request| request.number);
+        if awaited == Some(number) {
+            self.voters.succession.handle_inventory_failure(now);
             self.refresh_tracker.mark_outdated();
         }
     }
@@ -325,38 +341,40 @@ impl Machine {
     /// Drops the clusters without a server that have ended with their last host, before they can cause a conflict.
     pub(super) fn discard_abandoned_clusters(&mut self, now: Instant) {
         let rivals = self.bootstrap.serverless_rivals();
-        for id in succession::abandoned_clusters(&rivals, &self.membership) {
+        for id in self
+            .voters
+            .succession
+            .abandoned_clusters(&rivals, &self.membership, now)
+        {
             tracing::debug!(cluster = %id, "dropping a cluster that has neither a server nor a voter");
             self.bootstrap.discard_cluster(id, now);
         }
     }
 
-    /// Runs the succession, by which the agents replace voters in a cluster that has no server. Sends its messages, and
+    /// Runs the succession, by which the agents replace voters until a server lists them. Sends its messages, and
     /// announces its voter list in a reserved tag.
     pub(super) fn update_succession(&mut self, now: Instant) {
-        let is_duplicate = self.duplicate.is_some();
-        let view = voter_succession::view(
-            &self.bootstrap,
-            &self.gossip,
-            &self.membership,
-            &self.succession,
-            is_duplicate,
-        );
+        let reasons = self.bootstrap.decision().reasons();
+        self.voters.succession.intent.is_held_back = HeldBack::of_reasons(reasons).is_some();
+
+        let view = surroundings!(self).view(&self.voters.succession);
         // This adopts later voter lists that members announce, and starts a ballot if one is due. Without a cluster
         // there is no view, and it only cancels the scheduled ballot.
-        self.succession.update(view.as_ref(), now);
+        self.voters.succession.update(view.as_ref(), now);
 
-        let announcement = self.succession.announcement();
+        let announcement = self.voters.succession.announcement();
+        let notes = view.and_then(|view| self.voters.succession.notes(&view));
         let tags = [
+            (ReservedTag::VoterNotes, notes.as_deref()),
             (ReservedTag::Succession, announcement.as_deref()),
-            (ReservedTag::Successor, self.succession.readiness()),
+            (ReservedTag::Successor, self.voters.succession.readiness()),
         ];
         let published = &self.gossip.own_metadata().tags;
         if tags.iter().any(|(tag, value)| tag.of(published) != *value) {
             self.set_tags(tags, now);
         }
 
-        while let Some((to, message)) = self.succession.poll_message() {
+        while let Some((to, message)) = self.voters.succession.poll_message() {
             self.gossip.send_founding(to, message, now);
         }
     }
@@ -366,13 +384,16 @@ impl Machine {
         let server = self.server.status(now);
         let certificate = self.shared_certificate();
         // Every reader sees the voters that the succession has chosen, unless a server has reported its own.
-        let cluster =
-            voter_succession::cluster(&self.bootstrap, &self.succession, &self.membership);
-        if let Some(cluster) = &cluster
-            && self.succession.voters(cluster.id).is_some()
-        {
-            self.bootstrap.set_successors(cluster.id, &cluster.voters);
+        let successors = surroundings!(self).successors(&self.voters.succession);
+        if self.bootstrap.set_successors(successors, now) {
+            self.refresh_tracker.mark_outdated();
         }
+        let cluster = self.bootstrap.current_cluster();
+
+        let report = surroundings!(self).report(&self.voters.succession, cluster.as_ref());
+        let has_new_source = report.source != self.voters.report.source
+            || report.is_restarted != self.voters.report.is_restarted;
+        self.voters.report = report;
 
         let published_voters = self.founding.cluster.as_ref().map(|known| &known.voters);
         let has_new_voters = published_voters != cluster.as_ref().map(|known| &known.voters);
@@ -398,7 +419,7 @@ impl Machine {
         self.pass_voters_to_gossip(&quorum);
         let has_changed = self.quorum.update(quorum, now);
         // The API names the voters beside the quorum, under the same index.
-        if has_new_voters && !has_changed {
+        if (has_new_voters || has_new_source) && !has_changed {
             self.quorum.index += 1;
         }
     }

@@ -1,45 +1,91 @@
 //! Connects the succession of voters to what gossip and bootstrap know. The succession lets the agents replace voters
-//! by themselves in a cluster that has no server to report a voter list.
+//! by themselves until a server reports a voter list.
 
 use crate::{
-    bootstrap::{Bootstrap, Cluster, Voter, VoterName},
-    gossip::Gossip,
+    bootstrap::{Bootstrap, Cluster, Successors, Voter, VoterName},
     membership::Membership,
+    mode::VoterSource,
     node::{Endpoints, NodeId},
-    succession::{Succession, SuccessionView},
+    succession::{Listing, Participation, Succession, SuccessionView, VoterListReport},
 };
 
-/// Returns the cluster for API readers, or `None` if none is known.
-///
-/// If the succession of voters has no list for the cluster, this is bootstrap's cluster unchanged. Otherwise its voters
-/// are those that a server has reported or, failing that, those that the succession has chosen.
-pub(super) fn cluster(
-    bootstrap: &Bootstrap,
-    succession: &Succession,
-    membership: &Membership,
-) -> Option<Cluster> {
-    let cluster = bootstrap.cluster()?;
-    let Some(successors) = succession.voters(cluster.id) else {
-        return Some(cluster.clone());
-    };
+/// The parts of the machine that the succession reads.
+#[derive(Clone, Copy)]
+pub(super) struct Surroundings<'a> {
+    pub(super) bootstrap: &'a Bootstrap,
+    pub(super) membership: &'a Membership,
+    pub(super) listing: Listing<'a>,
+    pub(super) has_key: bool,
+    /// True while another agent uses this node's id.
+    pub(super) is_duplicate: bool,
+}
 
-    if let Some((config_index, voters)) = bootstrap.voters_listed_by(successors) {
-        return Some(Cluster {
-            voters,
-            config_index,
-            established: true,
-            ..cluster.clone()
-        });
+impl<'a> Surroundings<'a> {
+    /// Returns what the succession needs to know, or `None` if there is no cluster.
+    pub(super) fn view(self, succession: &Succession) -> Option<SuccessionView<'a>> {
+        let cluster = self.bootstrap.cluster()?;
+        let is_in_doubt = self.is_duplicate || self.bootstrap.fault().is_some();
+
+        Some(SuccessionView {
+            cluster,
+            membership: self.membership,
+            listing: self.listing,
+            has_key: self.has_key,
+            may_change: !is_in_doubt && self.source(succession) == VoterSource::Agents,
+            has_had_server: self.bootstrap.has_had_server(),
+        })
     }
 
-    let voters = successors
-        .iter()
-        .map(|id| describe_voter(*id, cluster, membership))
-        .collect();
-    Some(Cluster {
-        voters,
-        ..cluster.clone()
-    })
+    /// Returns the voters that have taken the place of the initial members, unless bootstrap has a server's list.
+    pub(super) fn successors(self, succession: &Succession) -> Option<Successors> {
+        let cluster = self.bootstrap.cluster()?;
+        let chosen = succession.voters(cluster.id)?;
+        if self.bootstrap.has_server_list() {
+            return None;
+        }
+        if let Some(reported) = self.bootstrap.voters_listed_by(chosen) {
+            return Some(reported);
+        }
+
+        let voters = chosen
+            .iter()
+            .map(|id| describe_voter(*id, cluster, self.membership));
+        Some(Successors {
+            cluster_id: cluster.id,
+            voters: voters.collect(),
+            config_index: None,
+        })
+    }
+
+    /// Describes the list of voters of `cluster`, which is the one that API readers see.
+    pub(super) fn report(
+        self,
+        succession: &Succession,
+        cluster: Option<&Cluster>,
+    ) -> VoterListReport {
+        let mut report = VoterListReport {
+            source: self.source(succession),
+            ..VoterListReport::default()
+        };
+
+        if report.source == VoterSource::Agents
+            && let Some(view) = self.view(succession)
+        {
+            succession.describe(&view, &mut report);
+        }
+        if let Some(cluster) = cluster {
+            report.add_announcements(cluster, self.membership);
+        }
+        report
+    }
+
+    fn source(self, succession: &Succession) -> VoterSource {
+        let is_reported = |successors: Successors| successors.config_index.is_some();
+        let is_listed_by_server = succession.intent.participation == Participation::Driver
+            || self.bootstrap.has_server_list()
+            || self.successors(succession).is_some_and(is_reported);
+        VoterSource::of(self.bootstrap, self.membership, is_listed_by_server)
+    }
 }
 
 fn describe_voter(id: NodeId, cluster: &Cluster, membership: &Membership) -> Voter {
@@ -54,31 +100,4 @@ fn describe_voter(id: NodeId, cluster: &Cluster, membership: &Membership) -> Vot
         name: member.map(|member| VoterName(member.name.clone())),
         endpoints: member.map_or_else(Endpoints::new, |member| member.endpoints.clone()),
     }
-}
-
-/// Returns what the succession needs to know, or `None` if there is no cluster.
-pub(super) fn view<'a>(
-    bootstrap: &'a Bootstrap,
-    gossip: &Gossip,
-    membership: &'a Membership,
-    succession: &Succession,
-    is_duplicate: bool,
-) -> Option<SuccessionView<'a>> {
-    let cluster = bootstrap.cluster()?;
-
-    // Once the succession has a list, this finds a voter list from the server of any trusted node, or of a successor.
-    let is_listed_by_successor = succession
-        .voters(cluster.id)
-        .is_some_and(|voters| bootstrap.voters_listed_by(voters).is_some());
-    // The succession may not change the voters once a server reports them, while another agent uses this node's id, or
-    // while the agent's state has a fault.
-    let may_change = !is_listed_by_successor && !is_duplicate && bootstrap.fault().is_none();
-
-    Some(SuccessionView {
-        cluster,
-        membership,
-        has_key: gossip.keyring().is_some(),
-        may_change,
-        has_had_server: bootstrap.has_had_server(),
-    })
 }

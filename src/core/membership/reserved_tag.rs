@@ -68,6 +68,8 @@ reserved_tags! {
     Successor = "chronik.successor",
     /// The digests of the instances that the agent has found to be gone.
     Terminated = "chronik.terminated",
+    /// What the agent knows about missing voters, while the agents keep their list.
+    VoterNotes = "chronik.voter_notes",
     /// A request for fewer voters. A running voter is removed only if all voters' agents make it, so neither a
     /// half-finished rollout nor an older agent can shrink the cluster.
     Voters = "chronik.voters",

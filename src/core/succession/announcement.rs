@@ -36,17 +36,13 @@ pub(super) fn encode(cluster_id: ClusterId, list: &VoterList) -> String {
     format!("{cluster_id}:{}:{}", list.index, voters.join(","))
 }
 
-/// Returns the list of this cluster that `member` announces, if its index is above `known_index`.
-pub(super) fn later_list(
-    member: &Member,
-    cluster_id: ClusterId,
-    known_index: u64,
-) -> Option<VoterList> {
+/// Returns the list of this cluster that `member` announces.
+pub(super) fn list_of(member: &Member, cluster_id: ClusterId) -> Option<VoterList> {
     let (cluster, rest) = ReservedTag::Succession.of(&member.tags)?.split_once(':')?;
     let (index, voters) = rest.split_once(':')?;
 
     let index: u64 = index.parse().ok()?;
-    if index <= known_index || cluster.parse().ok() != Some(cluster_id) {
+    if cluster.parse().ok() != Some(cluster_id) {
         return None;
     }
 

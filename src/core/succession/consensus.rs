@@ -22,6 +22,8 @@ const INDEX_LEAP: u64 = 1 << 24;
 const ROLL_CALL_WINDOW: usize = 32;
 
 /// The voters, and an `index` that rises with each change. The list with the index 0 holds the initial members.
+///
+/// Two lists share an index only if an incomplete inventory let both sides of a partition restart. The voters break that tie.
 #[derive(
     Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode,
 )]
@@ -36,6 +38,22 @@ impl VoterList {
     /// Returns true if the voters for which `counts` is true are a majority.
     pub(super) fn has_majority(&self, counts: impl Fn(&NodeId) -> bool) -> bool {
         self.voters.iter().filter(|voter| counts(voter)).count() > self.voters.len() / 2
+    }
+
+    /// Returns true if this list descends from one that was started after the loss of a majority.
+    pub(super) fn is_restarted(&self) -> bool {
+        self.index >= 3 * INDEX_LEAP
+    }
+
+    /// Returns true if this list outranks `other`, but cannot have come from it by single changes.
+    pub(super) fn is_rival_of(&self, other: &Self) -> bool {
+        let has_leapt = self.index / INDEX_LEAP > other.index / INDEX_LEAP;
+        self.outranks(other) && (has_leapt || self.index == other.index)
+    }
+
+    /// Returns true if this list takes the place of `other`.
+    pub(super) fn outranks(&self, other: &Self) -> bool {
+        self.index > other.index || (self.is_restarted() && self > other)
     }
 
     fn may_precede(&self, next: &Voters) -> bool {
@@ -99,7 +117,15 @@ pub(super) enum Body {
     Present(#[n(0)] Ballot),
 }
 
-/// What a node must have stored before it sends a message.
+impl Body {
+    /// Returns true if the recipient relies on the sender's state. A proposer needs none, and a chosen list is already
+    /// stored in the votes for it.
+    pub(super) fn needs_stored_state(&self) -> bool {
+        !matches!(self, Self::Prepare(_) | Self::Accept(_) | Self::Learn)
+    }
+}
+
+/// What a node must have stored before it sends a vote.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) struct DurableState {
     pub(super) list: VoterList,
@@ -181,7 +207,7 @@ impl Consensus {
 
     /// Adopts `list`, which has been chosen, if it is later than this node's.
     pub(super) fn learn(&mut self, list: &VoterList) {
-        if list.index <= self.state.list.index || list.voters.is_empty() {
+        if !list.outranks(&self.state.list) || list.voters.is_empty() {
             return;
         }
 

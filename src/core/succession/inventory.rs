@@ -7,6 +7,7 @@ use std::{
 
 use super::{
     consensus::Voters,
+    notes::Obstacle,
     voter_hosts::{Host, VoterHosts},
 };
 use crate::{
@@ -34,19 +35,6 @@ pub struct Inventory {
     pub existing: BTreeSet<String>,
 }
 
-/// The reason why no new voter list can be started.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Obstacle {
-    #[error("the missing voters are not confirmed as terminated")]
-    VotersMayReturn,
-    #[error("the host {0} exists, but has no live agent")]
-    SilentHost(String),
-    #[error("no provider lists the host of {0}")]
-    UnlistedMember(String),
-    #[error("the hosts have changed")]
-    HostsChanged,
-}
-
 impl Inventory {
     /// Returns all agents that could be voters. Fails if there may be others, out of this node's sight.
     pub(super) fn electorate(&self, membership: &Membership) -> Result<Voters, Obstacle> {
@@ -62,7 +50,7 @@ impl Inventory {
                 continue;
             }
             if instance.is_none() {
-                return Err(Obstacle::UnlistedMember(member.name.to_string()));
+                return Err(Obstacle::UnlistedMember(member.id));
             }
             electorate.insert(member.id);
         }

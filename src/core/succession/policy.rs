@@ -1,13 +1,18 @@
 //! Decides which change of the voters a node proposes, and which it agrees to.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
 
 use super::{
     announcement::Readiness,
     consensus::{VoterList, Voters},
+    notes::Notes,
+    schedule::Proposal,
 };
 use crate::{
-    bootstrap::{Attestation, Cluster},
+    bootstrap::Cluster,
     membership::{Member, MemberStatus, Membership, ReservedTag},
     node::{NodeId, Role},
 };
@@ -17,18 +22,7 @@ const FAILED_DELAY: Duration = Duration::from_secs(5);
 /// The same for a voter that is not in the member list, counted from this agent's start.
 const UNKNOWN_DELAY: Duration = Duration::from_secs(10);
 
-/// Returns true if the agents bootstrapped `cluster`, and no server has shown itself since. The voters are then the
-/// agents' own affair.
-pub fn is_serverless(cluster: &Cluster, membership: &Membership) -> bool {
-    let has_no_server = |member: &Member| {
-        member.founding.attestation == Attestation::Silent && member.founding.server_up.is_none()
-    };
-    cluster.founding.is_some()
-        && cluster.config_index == 0
-        && membership.active_servers().all(has_no_server)
-}
-
-/// Returns true if `member` runs with `--replace-voters`, and so expects no server.
+/// Returns true if `member` runs with `--replace-voters`.
 pub fn replaces_voters(member: &Member) -> bool {
     Readiness::of(member).is_some()
 }
@@ -57,12 +51,30 @@ pub fn waiting_hosts<'a>(
     membership.active_servers().filter(is_waiting)
 }
 
-/// Returns the number of voters that a serverless cluster keeps, which is that of its initial members.
-pub fn target_size(cluster: &Cluster) -> usize {
-    cluster
-        .founding
-        .as_ref()
-        .map_or(0, |founding| founding.founders().len())
+/// Returns the number of voters to aim for: the live voters' `--bootstrap-expect`, or else that of the initial members.
+///
+/// While any of them asks for the present number, that stays. Otherwise a change is under way, and the most common value
+/// counts, so that a newcomer with another one cannot reverse it.
+pub(super) fn target_size(list: &VoterList, cluster: &Cluster, membership: &Membership) -> usize {
+    let voters = list
+        .voters
+        .iter()
+        .filter_map(|id| membership.members.get(id));
+    let mut hosts: Vec<_> = voters.filter(|voter| voter.status.is_active()).collect();
+    if hosts.is_empty() {
+        hosts.extend(membership.active_servers());
+    }
+
+    let mut requests = BTreeMap::<usize, usize>::new();
+    for expect in hosts.iter().filter_map(|host| host.expect) {
+        *requests.entry(expect.get().into()).or_default() += 1;
+    }
+    if requests.contains_key(&list.voters.len()) {
+        return list.voters.len();
+    }
+
+    let most_common = requests.into_iter().max_by_key(|(_, hosts)| *hosts);
+    most_common.map_or(cluster.voters.len(), |(size, _)| size)
 }
 
 /// One node's view, from which it judges a change.
@@ -91,8 +103,7 @@ impl Policy<'_> {
         self.list.voters.contains(&proposer)
     }
 
-    /// Returns the next list on the way to making `successor` a voter, and the time from which that list may be
-    /// proposed.
+    /// Returns the next list on the way to making `successor` a voter.
     ///
     /// If the list has room, the step adds `successor`, and is allowed at once. Otherwise it makes a vacancy by
     /// removing a voter that is gone: `predecessor` if one is given, or else the voter that may be replaced first.
@@ -101,7 +112,7 @@ impl Policy<'_> {
         &self,
         successor: NodeId,
         predecessor: Option<NodeId>,
-    ) -> Option<(Voters, Instant)> {
+    ) -> Option<Proposal> {
         if self.list.voters.contains(&successor) || !self.may_join(successor) || self.has_surplus()
         {
             return None;
@@ -110,7 +121,11 @@ impl Policy<'_> {
         let mut next = self.list.voters.clone();
         if self.has_room() {
             next.insert(successor);
-            return Some((next, self.started));
+            return Some(Proposal {
+                voters: next,
+                earliest: self.started,
+                turn: 0,
+            });
         }
 
         let candidates = next
@@ -120,10 +135,29 @@ impl Policy<'_> {
             .filter_map(|voter| Some((self.replaceable_at(*voter)?, *voter)))
             .min()?;
         next.remove(&gone);
-        Some((next, at))
+        Some(Proposal {
+            voters: next,
+            earliest: at,
+            turn: 0,
+        })
     }
 
-    /// Returns the list that completes a handover, if one has added a voter and has yet to remove one.
+    /// Returns a missing voter that a majority takes for permanently gone, and is willing to replace.
+    pub(super) fn gone_voter(&self) -> Option<NodeId> {
+        let mut missing = self
+            .list
+            .voters
+            .iter()
+            .copied()
+            .filter(|id| !self.is_live(id));
+        missing.find(|id| {
+            let notes = self.live_voters().map(Notes::of);
+            let consents = notes.filter(|notes| !notes.keeps_voters && notes.gone.contains_key(id));
+            consents.count() > self.list.voters.len() / 2
+        })
+    }
+
+    /// Returns the next list if this one is too long, as in the middle of a handover.
     pub(super) fn without_surplus(&self) -> Option<Voters> {
         if !self.has_surplus() {
             return None;
@@ -175,27 +209,33 @@ impl Policy<'_> {
         self.list.has_majority(|id| self.is_live(id))
     }
 
+    pub(super) fn live_voters(&self) -> impl Iterator<Item = &Member> {
+        let members = &self.membership.members;
+        let voters = self.list.voters.iter().filter_map(|id| members.get(id));
+        voters.filter(|voter| voter.status.is_active())
+    }
+
     pub(super) fn is_live(&self, id: &NodeId) -> bool {
         let member = self.membership.members.get(id);
         member.is_some_and(|member| member.status.is_active())
     }
 
-    fn is_stopping(&self, id: &NodeId) -> bool {
+    pub(super) fn is_stopping(&self, id: &NodeId) -> bool {
         let readiness = self.membership.members.get(id).and_then(Readiness::of);
         self.is_live(id) && readiness == Some(Readiness::Stopping)
     }
 
-    fn ready_hosts(&self) -> impl Iterator<Item = &Member> {
+    pub(super) fn ready_hosts(&self) -> impl Iterator<Item = &Member> {
         self.membership
             .active_servers()
             .filter(|host| Readiness::of(host) == Some(Readiness::Ready))
     }
 
-    fn has_vacancy(&self) -> bool {
+    pub(super) fn has_vacancy(&self) -> bool {
         self.list.voters.len() < self.target_size
     }
 
-    fn has_surplus(&self) -> bool {
+    pub(super) fn has_surplus(&self) -> bool {
         self.list.voters.len() > self.target_size
     }
 

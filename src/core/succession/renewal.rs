@@ -15,7 +15,8 @@ use rand::{Rng as _, rngs::StdRng};
 
 use super::{
     consensus::{Consensus, Outgoing, Voters},
-    inventory::{Inventory, InventoryRequest, Obstacle},
+    inventory::{Inventory, InventoryRequest},
+    notes::Obstacle,
     voter_hosts::VoterHosts,
 };
 use crate::membership::Membership;
@@ -27,6 +28,8 @@ const MAX_PAUSE: Duration = Duration::from_secs(30);
 const INVENTORY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time allowed for a round trip to every host, with a write to its disk.
 const ROLL_CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time after which the platform would have listed a new host, if that still existed. EC2 can be 30 s late.
+const LISTING_DELAY: Duration = Duration::from_secs(45);
 
 /// The attempts of the agent that leads a renewal.
 #[derive(Debug)]
@@ -37,7 +40,8 @@ pub(super) struct Renewal {
     deadline: Instant,
     /// The instances in this attempt's first inventory.
     listed: BTreeSet<String>,
-    logged: Option<Obstacle>,
+    /// What has ended the last attempt.
+    pub(super) obstacle: Option<Obstacle>,
 }
 
 #[derive(Debug)]
@@ -64,7 +68,7 @@ impl Renewal {
             stage: Stage::Pause,
             deadline: now + MIN_PAUSE,
             listed: BTreeSet::new(),
-            logged: None,
+            obstacle: None,
         }
     }
 
@@ -98,17 +102,18 @@ impl Renewal {
             return;
         }
 
-        if matches!(self.stage, Stage::Pause) {
-            self.stage = Stage::FirstInventory(InventoryRequest {
-                number: rng.next_u64(),
-                instances: hosts
-                    .iter()
-                    .map(|(_, host)| host.instance.clone())
-                    .collect(),
-            });
-            self.deadline = now + INVENTORY_TIMEOUT;
-        } else {
-            self.pause(now);
+        match self.stage {
+            Stage::Pause => {
+                self.stage = Stage::FirstInventory(InventoryRequest {
+                    number: rng.next_u64(),
+                    instances: hosts.instances(),
+                });
+                self.deadline = now + INVENTORY_TIMEOUT;
+            }
+            Stage::RollCall => self.give_up(Obstacle::NoConsent, now),
+            Stage::FirstInventory(_) | Stage::SecondInventory(_) => {
+                self.give_up(Obstacle::NoInventory, now);
+            }
         }
     }
 
@@ -125,17 +130,10 @@ impl Renewal {
             Stage::SecondInventory(_) => self.finish(inventory, consensus, view),
             Stage::Pause | Stage::RollCall => return Vec::new(),
         };
-        let obstacle = match result {
-            Ok(messages) => return messages,
-            Err(obstacle) => obstacle,
-        };
-
-        if self.logged.as_ref() != Some(&obstacle) {
-            tracing::info!("cannot start a new list of voters yet: {obstacle}");
-        }
-        self.logged = Some(obstacle);
-        self.pause(now);
-        Vec::new()
+        result.unwrap_or_else(|obstacle| {
+            self.give_up(obstacle, now);
+            Vec::new()
+        })
     }
 
     fn call_roll(
@@ -146,7 +144,14 @@ impl Renewal {
         now: Instant,
     ) -> Result<Outgoing, Obstacle> {
         let electorate = inventory.electorate(view.membership)?;
-        let gone = inventory.gone_voters(view.hosts, view.scope, view.membership);
+        let mut gone = inventory.gone_voters(view.hosts, view.scope, view.membership);
+
+        // Such a voter has named no instance. Every listed host has answered, so none of them can be its host.
+        if now >= self.began + LISTING_DELAY {
+            let unnamed = view.hosts.not_yet_listed();
+            gone.extend(unnamed.filter(|voter| !electorate.contains(voter)));
+        }
+
         let messages = consensus
             .close(&gone, electorate, inventory.number)
             .ok_or(Obstacle::VotersMayReturn)?;
@@ -178,7 +183,13 @@ impl Renewal {
             .ok_or(Obstacle::HostsChanged)
     }
 
-    fn pause(&mut self, now: Instant) {
+    /// Ends this attempt, and schedules the next.
+    pub(super) fn give_up(&mut self, obstacle: Obstacle, now: Instant) {
+        if self.obstacle.as_ref() != Some(&obstacle) {
+            tracing::info!("cannot start a new list of voters yet: {obstacle}");
+        }
+        self.obstacle = Some(obstacle);
+
         let outage = now - self.began;
         self.stage = Stage::Pause;
         self.deadline = now + (outage / 10).clamp(MIN_PAUSE, MAX_PAUSE);

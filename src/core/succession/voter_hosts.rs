@@ -5,11 +5,14 @@ use std::collections::BTreeMap;
 use minicbor::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-use super::consensus::Voters;
+use super::{consensus::Voters, notes::Notes};
 use crate::{
     membership::{Member, Membership, ReservedTag},
     node::NodeId,
 };
+
+/// Stands in for the instance of a host that was too new to be listed. Release 0.7.0 takes it for one that may return.
+const NOT_YET_LISTED: &str = "not-yet-listed";
 
 /// The hosts of the current voters, as far as they are known. An entry ends with its voter's place on the list.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, Encode, Decode)]
@@ -41,8 +44,19 @@ impl VoterHosts {
         self.0.retain(|id, _| voters.contains(id));
 
         for id in voters {
-            if let Some(host) = membership.members.get(id).and_then(Host::of) {
+            let Some(member) = membership.members.get(id) else {
+                continue;
+            };
+
+            if let Some(host) = Host::of(member) {
                 self.0.insert(*id, host);
+            } else if Notes::of(member).awaits_listing {
+                self.0.entry(*id).or_insert_with(|| Host {
+                    instance: NOT_YET_LISTED.to_owned(),
+                    scope: None,
+                });
+            } else if member.status.is_active() && self.instance_of(id).is_none() {
+                self.0.remove(id);
             }
         }
     }
@@ -50,14 +64,27 @@ impl VoterHosts {
     /// Adds the hosts of `voters` that only a peer knows.
     pub(super) fn complete(&mut self, voters: &Voters, theirs: Self) {
         for (id, host) in theirs.0 {
-            if voters.contains(&id) {
-                self.0.entry(id).or_insert(host);
+            if voters.contains(&id) && self.instance_of(&id).is_none() {
+                self.0.insert(id, host);
             }
         }
     }
 
-    pub(super) fn knows(&self, voter: &NodeId) -> bool {
-        self.0.contains_key(voter)
+    pub(super) fn instance_of(&self, voter: &NodeId) -> Option<&str> {
+        let instance = self.0.get(voter)?.instance.as_str();
+        (instance != NOT_YET_LISTED).then_some(instance)
+    }
+
+    pub(super) fn instances(&self) -> Vec<String> {
+        let known = self.0.keys().filter_map(|voter| self.instance_of(voter));
+        known.map(str::to_owned).collect()
+    }
+
+    /// Returns the voters whose hosts were too new to be listed when they were last seen.
+    pub(super) fn not_yet_listed(&self) -> impl Iterator<Item = &NodeId> {
+        self.0
+            .keys()
+            .filter(|voter| self.instance_of(voter).is_none())
     }
 
     pub(super) fn is_empty(&self) -> bool {

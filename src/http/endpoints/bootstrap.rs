@@ -305,16 +305,10 @@ fn current_decision_response(api: &Api) -> Response {
 
 /// Returns true if the agents keep the voters. That no server has reported is not enough, because one may be starting.
 fn is_serverless(bootstrap: &Status, snapshot: &Snapshot) -> bool {
-    let Some(cluster) = &bootstrap.cluster else {
-        return false;
-    };
-
     let keeps_voters = snapshot.myself().is_some_and(|me| {
         succession::replaces_voters(me) || ReservedTag::Succession.of(&me.tags).is_some()
     });
-    keeps_voters
-        && snapshot.server.is_none()
-        && succession::is_serverless(cluster, &snapshot.membership)
+    keeps_voters && bootstrap.cluster.is_some() && snapshot.has_only_agents()
 }
 
 /// Converts the bootstrap state to its API form. The local role, founders and voters are set only if the server may

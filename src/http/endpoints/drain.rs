@@ -11,6 +11,7 @@ use axum::{
     response::Response,
 };
 use chronik_core::membership::MemberStatus;
+use chronik_core::mode::shows_server;
 use tokio::time::timeout;
 
 use crate::{
@@ -25,7 +26,6 @@ use crate::{
         },
         state::Api,
     },
-    server_list::shows_server,
     snapshot::Snapshot,
     storage::drain_record,
 };

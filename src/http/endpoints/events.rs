@@ -209,7 +209,7 @@ impl SseCursor {
 
         if self.quorum != Some(now.quorum.index) {
             self.quorum = Some(now.quorum.index);
-            let body = quorum::cached_body(cache, now);
+            let body = quorum::cached_body(api, now);
             events.push_back(event("quorum", &body).id(self.event_id(now)));
         }
 
@@ -389,7 +389,7 @@ mod tests {
         );
         assert_eq!(
             state[1].data.as_bytes(),
-            quorum::cached_body(cache, &initial).trim_ascii_end()
+            quorum::cached_body(&api, &initial).trim_ascii_end()
         );
         assert_eq!(
             state[2].data.as_bytes(),

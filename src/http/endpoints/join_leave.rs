@@ -1,6 +1,6 @@
 //! Handles the gossip membership operations: `POST /v1/join`, `POST /v1/leave` and `DELETE /v1/members/{id}`.
 
-use std::net::SocketAddr;
+use std::{net::SocketAddr, time::Duration};
 
 use axum::{
     body::Body,
@@ -8,8 +8,11 @@ use axum::{
     http::{HeaderMap, StatusCode},
     response::Response,
 };
-use chronik_core::{bootstrap::ForgetRefused, node::NodeId};
+use chronik_core::{
+    bootstrap::ForgetRefused, mode::VoterSource, node::NodeId, succession::is_retirement_known,
+};
 use chronik_rules::survivors;
+use tokio::time::timeout;
 
 use crate::{
     api,
@@ -24,8 +27,11 @@ use crate::{
         },
         state::Api,
     },
+    snapshot::Snapshot,
 };
 
+/// How long a permanent leave waits for the voters to take note. Those of release 0.7.0 never do.
+const RETIREMENT_TIMEOUT: Duration = Duration::from_secs(5);
 const JOIN_BODY_HINT: &str = r#"send {"addrs":["10.0.0.1:7946"]}"#;
 
 /// Handles `POST /v1/join`. The status is 200 even if no address responds; the body has the result for each.
@@ -51,6 +57,31 @@ pub(crate) async fn join(
 pub(crate) async fn leave(State(api): State<Api>) -> Result<Response, Problem> {
     api.handle.leave().await?;
     Ok(ok_response(json(&api::LeaveResponse { left: true })))
+}
+
+/// Tells the voters that this host will not return, and then leaves.
+pub(crate) async fn leave_for_good(State(api): State<Api>) -> Result<Response, Problem> {
+    let handle = &api.handle;
+    if handle.voter_list().source != VoterSource::Agents {
+        return Err(Problem::conflict(
+            &"the agents keep no list of voters: remove any server from its cluster, and use /v1/leave",
+        ));
+    }
+
+    handle.channels.is_retiring.send_replace(true);
+    handle.channels.refresh.notify_one();
+
+    let is_known = |snapshot: &Snapshot| {
+        let cluster = snapshot.founding.cluster.as_ref();
+        cluster.is_none_or(|cluster| {
+            is_retirement_known(snapshot.about.id, cluster, &snapshot.membership)
+        })
+    };
+    timeout(RETIREMENT_TIMEOUT, handle.wait_for(is_known))
+        .await
+        .ok();
+
+    leave(State(api)).await
 }
 
 /// Removes a failed or left member from every agent's member list. An unknown id gives 404. A live member gives 409, as

@@ -13,7 +13,7 @@ use crate::{
     api::{self, failure_domains},
     http::{
         request::query::Query,
-        response::{IndexedResponse, cache::ApiResponseCache, json::json, problem::Problem},
+        response::{IndexedResponse, json::json, problem::Problem},
         state::Api,
     },
     snapshot::Snapshot,
@@ -27,21 +27,25 @@ pub(crate) async fn get(
     let query = Query::parse(&uri, &[])?;
     let index = |snapshot: &Snapshot| snapshot.quorum.index;
     let snapshot = api.snapshot(&query, index).await?;
-    let body = cached_body(&api.shared.response_cache, &snapshot);
+    let body = cached_body(&api, &snapshot);
     // A voter can move to another zone without changing the index.
     Ok(IndexedResponse::with_content_etag(index(&snapshot), body).to_response(&headers))
 }
 
 /// Returns the JSON body of `GET /v1/quorum`, cached until the agent next publishes its state.
-pub(crate) fn cached_body(cache: &ApiResponseCache, snapshot: &Arc<Snapshot>) -> Bytes {
+pub(crate) fn cached_body(api: &Api, snapshot: &Arc<Snapshot>) -> Bytes {
     let render = || {
         let failure_domains = failure_domains::of(snapshot);
+        let report = api.handle.voter_list();
         json(&failure_domains::QuorumResponse {
             quorum: quorum(snapshot),
+            voter_source: report.source,
+            voter_list_restarted: report.is_restarted,
             voter_list: voter_list(snapshot),
             failure_domains,
         })
     };
+    let cache = &api.shared.response_cache;
     cache.entry(snapshot).quorum.get_or_init(render).clone()
 }
 

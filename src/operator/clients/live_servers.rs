@@ -1,33 +1,22 @@
 //! Lists the usable members with the role `server`, in a deployment that uses only discovery.
 
-use chronik_core::{node::Role, quorum::QuorumStatus};
+use chronik_core::{mode::VoterSource, node::Role, quorum::QuorumStatus};
 
 use crate::{
-    server_list::{ServerList, ServersUnknown, shows_server},
-    snapshot::Snapshot,
+    operator::status::report::Sources,
+    server_list::{ServerList, ServersUnknown},
     view::View,
 };
 
-/// Returns true if no agent has a server, and none is about to start one.
-pub(super) fn is_discovery_only(snapshot: &Snapshot, view: &View) -> bool {
-    let cluster = snapshot.founding.cluster.as_ref();
-    let has_server =
-        snapshot.server.is_some() || cluster.is_some_and(|cluster| cluster.established);
-    if has_server || snapshot.quorum.status == QuorumStatus::Conflict {
-        return false;
-    }
+/// Returns true if the members stand for the servers, because no agent has a server or is about to start one.
+pub(super) fn applies(sources: Sources<'_>, view: &View) -> bool {
+    let snapshot = sources.snapshot;
+    let is_undecided = sources.state.status.get().voter_list.source == VoterSource::Expected
+        || snapshot.quorum.status == QuorumStatus::Conflict;
 
-    let hosts = || {
-        snapshot
-            .membership
-            .members
-            .values()
-            .filter(|member| member.role == Role::Server)
-    };
-    // `expect` is a host's `--bootstrap-expect`, so that host means to form a cluster.
-    let awaits_bootstrap = cluster.is_none() && hosts().any(|member| member.expect.is_some());
-    let has_hosts = hosts().next().is_some() || !view.is_complete();
-    has_hosts && !awaits_bootstrap && !hosts().any(shows_server)
+    let mut members = snapshot.membership.members.values();
+    let has_hosts = members.any(|member| member.role == Role::Server) || !view.is_complete();
+    has_hosts && !is_undecided && snapshot.has_only_agents()
 }
 
 pub(super) fn list(view: &View) -> Result<ServerList, ServersUnknown> {

@@ -141,7 +141,7 @@ pub(crate) struct UsableServers {
 impl UsableServers {
     /// Updates the list, and returns true if it has changed.
     pub(crate) fn update(&mut self, sources: Sources<'_>, view: &View) -> bool {
-        let mut list = if live_servers::is_discovery_only(sources.snapshot, view) {
+        let mut list = if live_servers::applies(sources, view) {
             live_servers::list(view)
         } else {
             self.list(sources)
@@ -206,7 +206,7 @@ impl UsableServers {
 
         // Handlers need every change. The log has other notices for members and missing voters, and each election
         // changes the list twice.
-        let is_routine = live_servers::is_discovery_only(snapshot, view)
+        let is_routine = snapshot.has_only_agents()
             || before.is_some_and(|before| is_routine_change(&before, &list, snapshot));
         let level = if is_routine {
             tracing::Level::DEBUG

@@ -4,11 +4,10 @@ use std::convert::Infallible;
 
 use chronik_core::{
     membership::datacenter,
-    succession::{Inventory, InventoryRequest},
+    succession::{Inventory, InventoryRequest, digest},
 };
 use chronik_providers::{Discover, Presence, Spec};
 
-use super::termination::digest;
 use crate::{
     config::{Config, DEFAULT_GOSSIP_PORT},
     handle::{Handle, live_config::LiveConfig},
@@ -32,10 +31,15 @@ pub(super) async fn serve(handle: Handle, configuration: LiveConfig) -> Infallib
                     .state
                     .update(|state| state.inventory = Some(inventory));
             }
-            Err(error) => tracing::warn!(
-                error,
-                "cannot start a new list of voters yet: the hosts cannot be listed"
-            ),
+            Err(error) => {
+                tracing::warn!(
+                    error,
+                    "cannot start a new list of voters yet: the hosts cannot be listed"
+                );
+                cloud
+                    .state
+                    .update(|state| state.failed_inventory = Some(request.number));
+            }
         }
     }
     std::future::pending().await

@@ -39,6 +39,9 @@ impl Cloud {
         if let Some(inventory) = &self.get().inventory {
             machine.handle_inventory(inventory, now);
         }
+        if let Some(number) = self.get().failed_inventory {
+            machine.handle_inventory_failure(number, now);
+        }
         self.inventory_request
             .update(|request| *request = machine.inventory_request().cloned());
     }
@@ -76,6 +79,8 @@ pub(crate) struct CloudState {
     pub(crate) replicas: Option<u32>,
     pub(crate) terminations: Terminations,
     pub(crate) inventory: Option<Inventory>,
+    /// The number of the last request for an inventory that has failed.
+    pub(crate) failed_inventory: Option<u64>,
     /// The broken servers whose instances their Auto Scaling group is replacing.
     pub(crate) unhealthy: BTreeSet<NodeId>,
     /// What this agent fails to do for its Auto Scaling group, each with the last error.

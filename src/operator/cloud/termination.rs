@@ -16,12 +16,14 @@ use std::{
 use chronik_core::{
     membership::{Member, Membership, ReservedTag},
     node::{Epoch, NodeId},
+    succession::digest,
 };
 use chronik_providers::Presence;
-use sha2::{Digest as _, Sha256};
 
 /// Minimum interval between two requests to the cloud. EC2 takes a minute or so to terminate an instance.
 const MIN_INTERVAL: Duration = Duration::from_secs(10);
+/// The same while the agents wait to replace a voter, whose quorum the next host of a refresh would end.
+const URGENT_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum interval between requests about one instance, which is reached by those that stay stopped.
 const MAX_INTERVAL: Duration = Duration::from_secs(600);
 /// Interval after a failed request.
@@ -84,6 +86,17 @@ impl CloudMember {
         })
     }
 
+    /// Describes a missing voter that gossip has forgotten, as after a restart of all agents.
+    pub(crate) fn of_forgotten_voter(id: NodeId, instance: String) -> Self {
+        Self {
+            id,
+            epoch: Epoch(0),
+            is_active: false,
+            instance,
+            confirmations: String::new(),
+        }
+    }
+
     fn provider(&self) -> &str {
         self.instance.split(':').next().unwrap_or_default()
     }
@@ -106,11 +119,6 @@ pub(crate) fn terminated(members: &[CloudMember]) -> BTreeMap<NodeId, Epoch> {
         .collect()
 }
 
-/// Shortens a text for a tag, such as an instance's name, which has over a hundred characters on Azure. Results are stored.
-pub(crate) fn digest(text: &str) -> String {
-    data_encoding::HEXLOWER.encode(&Sha256::digest(text)[..8])
-}
-
 /// Schedules this agent's requests to the cloud, and remembers their results.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct InstanceChecks {
@@ -122,6 +130,8 @@ pub(crate) struct InstanceChecks {
     /// stops before all have reaped them, its successor must ask again, although it no longer lists them.
     confirmed_by_others: BTreeMap<NodeId, (CloudMember, Instant)>,
     not_before: Option<Instant>,
+    /// True while a voter on the agents' own list is missing.
+    pub(crate) is_urgent: bool,
 }
 
 /// An instance whose member is down, and that is not known to be gone.
@@ -218,10 +228,10 @@ impl InstanceChecks {
         response: Option<&BTreeMap<String, Presence>>,
         now: Instant,
     ) -> Vec<String> {
-        let pause = if response.is_some() {
-            MIN_INTERVAL
-        } else {
-            RETRY_INTERVAL
+        let pause = match response {
+            Some(_) if self.is_urgent => URGENT_INTERVAL,
+            Some(_) => MIN_INTERVAL,
+            None => RETRY_INTERVAL,
         };
         self.not_before = Some(now + pause);
 

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use chronik_core::membership::Member;
+use chronik_core::{membership::Member, node::NodeId};
 use chronik_providers::{Discover, Presence};
 
 use super::{
@@ -151,12 +151,9 @@ pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) -> Infallib
             };
         }
 
-        let members: Vec<_> = snapshot
-            .membership
-            .members
-            .values()
-            .filter_map(CloudMember::of)
-            .collect();
+        let missing_voters = handle.voter_list().missing_instances;
+        checks.is_urgent = !missing_voters.is_empty();
+        let members = cloud_members(&snapshot, missing_voters);
         let due = checks.due(&members, snapshot.about.id, now());
         // The waits below must not keep an old snapshot in memory.
         drop(snapshot);
@@ -202,10 +199,27 @@ pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) -> Infallib
         let has_work = |snapshot: &Snapshot| {
             snapshot.discovery.index != discovery_index
                 || snapshot.membership.members.values().any(is_in_doubt)
+                || !handle.voter_list().missing_instances.is_empty()
         };
         // The wait fails only once the agent has stopped, which leaves nothing to do.
         if checks.is_idle() && handle.wait_for(has_work).await.is_err() {
             return std::future::pending().await;
         }
     }
+}
+
+/// Returns the members whose instances are known from gossip, or from the stored hosts of the `missing_voters`.
+fn cloud_members(
+    snapshot: &Snapshot,
+    missing_voters: BTreeMap<NodeId, String>,
+) -> Vec<CloudMember> {
+    let listed = &snapshot.membership.members;
+    let mut members: Vec<_> = listed.values().filter_map(CloudMember::of).collect();
+
+    for (id, instance) in missing_voters {
+        if listed.get(&id).and_then(CloudMember::of).is_none() {
+            members.push(CloudMember::of_forgotten_voter(id, instance));
+        }
+    }
+    members
 }

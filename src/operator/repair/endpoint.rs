@@ -56,7 +56,9 @@ pub(crate) async fn get(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let query = Query::parse(&uri, &[])?;
-    if api.shared.driver.is_none() && serverless::cluster(&api.handle.snapshot()).is_some() {
+    if api.shared.driver.is_none()
+        && serverless::cluster(&api.handle, &api.handle.snapshot()).is_some()
+    {
         let snapshot = api
             .snapshot(&query, |snapshot: &Snapshot| snapshot.quorum.index)
             .await?;
@@ -130,7 +132,7 @@ async fn forward_change_request(
     request: ChangeRequestBody,
 ) -> Result<Response, Problem> {
     let snapshot = api.handle.snapshot();
-    if let Some(cluster) = serverless::cluster(&snapshot) {
+    if let Some(cluster) = serverless::cluster(&api.handle, &snapshot) {
         let response =
             serverless::change(&api.handle, (&snapshot, cluster), operation, &request).await?;
         return Ok(ok_response(json(&response)));

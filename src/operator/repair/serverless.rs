@@ -1,4 +1,4 @@
-//! Handles `voters`, `voters replace` and `voters add` in a cluster without a server, where the agents keep the voter list.
+//! Handles `voters`, `voters replace` and `voters add` while the agents keep the voter list.
 
 use std::{
     collections::BTreeMap,
@@ -10,6 +10,7 @@ use chronik_core::{
     bootstrap::Cluster,
     membership::{Member, former_id},
     membership_rpc::ChangeOperation,
+    mode::VoterSource,
     node::NodeId,
     succession::{self, SuccessionRequest},
 };
@@ -35,12 +36,12 @@ struct Plan {
     text: String,
 }
 
-/// Returns the cluster if it has no server, so that the agents keep its voter list themselves.
-pub(super) fn cluster(snapshot: &Snapshot) -> Option<&Cluster> {
-    let cluster = snapshot.founding.cluster.as_ref()?;
-    let is_serverless =
-        snapshot.server.is_none() && succession::is_serverless(cluster, &snapshot.membership);
-    is_serverless.then_some(cluster)
+/// Returns the cluster, if the agents keep its voter list themselves.
+pub(super) fn cluster<'a>(handle: &Handle, snapshot: &'a Snapshot) -> Option<&'a Cluster> {
+    if handle.voter_list().source != VoterSource::Agents {
+        return None;
+    }
+    snapshot.founding.cluster.as_ref()
 }
 
 /// Lists the voters in the form of a server's members.
@@ -92,13 +93,14 @@ pub(super) async fn change(
     request: &ChangeRequestBody,
 ) -> Result<VoterChangeResponse, Problem> {
     let node = former_id::resolve_text(&snapshot.membership, &request.node);
+    let size = handle.voter_list().target_size;
     let plan = match operation {
-        ChangeOperation::Replace => Some(plan_replacement(snapshot, cluster, &node)?),
-        ChangeOperation::Add => plan_addition(snapshot, cluster, &node)?,
+        ChangeOperation::Replace => Some(plan_replacement(snapshot, cluster, size, &node)?),
+        ChangeOperation::Add => plan_addition(snapshot, cluster, size, &node)?,
         ChangeOperation::Remove => {
             return Err(Problem::conflict(
-                &"a cluster without a server keeps its number of voters: use \
-                  `chronik-agent voters replace`",
+                &"the agents keep as many voters as --bootstrap-expect says: lower it on every \
+                  voter, or use `chronik-agent voters replace`",
             ));
         }
     };
@@ -202,7 +204,12 @@ async fn execute(handle: &Handle, plan: Plan) -> Result<VoterChangeResponse, Pro
 
 /// Plans to replace the voter that `node` names with a waiting host. Fails if `node` names no voter or only live ones,
 /// if no host is waiting, or if an earlier replacement has left the cluster short of a voter.
-fn plan_replacement(snapshot: &Snapshot, cluster: &Cluster, node: &str) -> Result<Plan, Problem> {
+fn plan_replacement(
+    snapshot: &Snapshot,
+    cluster: &Cluster,
+    size: usize,
+    node: &str,
+) -> Result<Plan, Problem> {
     let members = &snapshot.membership.members;
     let is_alive = |id: &NodeId| {
         members
@@ -246,7 +253,7 @@ fn plan_replacement(snapshot: &Snapshot, cluster: &Cluster, node: &str) -> Resul
              `server` on a new one"
         )));
     };
-    if cluster.voters.len() < succession::target_size(cluster) {
+    if cluster.voters.len() < size {
         return Err(Problem::conflict(&format!(
             "an earlier replacement is unfinished: first run `chronik-agent voters add {}`",
             successor.id
@@ -266,6 +273,7 @@ fn plan_replacement(snapshot: &Snapshot, cluster: &Cluster, node: &str) -> Resul
 fn plan_addition(
     snapshot: &Snapshot,
     cluster: &Cluster,
+    size: usize,
     node: &str,
 ) -> Result<Option<Plan>, Problem> {
     let is_named = |member: &&Member| member.name.as_str() == node || member.id.is_printed_as(node);
@@ -278,9 +286,9 @@ fn plan_addition(
     if cluster.has_voter(member.id) {
         return Ok(None);
     }
-    if cluster.voters.len() >= succession::target_size(cluster) {
+    if cluster.voters.len() >= size {
         return Err(Problem::conflict(&format!(
-            "a cluster without a server keeps its {} voters: use \
+            "the cluster keeps its {} voters: raise --bootstrap-expect on each of them, or use \
              `chronik-agent voters replace` for one that is gone",
             cluster.voters.len()
         )));

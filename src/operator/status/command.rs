@@ -3,6 +3,7 @@
 use std::{cell::Cell, io, path::Path, time::Duration};
 
 use chronik_core::escape::shown;
+use chronik_core::mode::VoterSource;
 use chronik_rules::status::Code;
 use clap::Args;
 
@@ -267,6 +268,19 @@ fn overview_rows(status: &ClusterStatus) -> Vec<Vec<String>> {
         vec!["Agents".to_owned(), agents],
         vec!["Discovery".to_owned(), discovery],
     ];
+    let voters = match status.view.voter_source {
+        Some(VoterSource::Agents) if status.view.agents_only => {
+            Some("chosen by the agents; nothing but the agents is checked")
+        }
+        Some(VoterSource::Agents) => {
+            Some("chosen by the agents; the server's own members and quorum are not checked")
+        }
+        Some(VoterSource::Server) => Some("listed by the server"),
+        Some(VoterSource::None | VoterSource::Expected) | None => None,
+    };
+    if let Some(voters) = voters {
+        rows.push(vec!["Voters".to_owned(), voters.to_owned()]);
+    }
     if let Some(backups) = &status.backup {
         rows.push(vec!["Backup".to_owned(), backup(backups)]);
     }

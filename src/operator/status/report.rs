@@ -72,10 +72,13 @@ impl Sources<'_> {
             membership: &snapshot.membership,
             bootstrap: &snapshot.founding,
             quorum: &snapshot.quorum,
+            voter_list: &state.status.get().voter_list,
             encryption: &snapshot.encryption,
             verdict: repair.verdict.current.as_ref().map(|(verdict, _)| verdict),
-            committed_at: repair.shared.committed_at(),
-            claimed_leader: claimed_leader(&snapshot.membership),
+            leadership: status::Leadership {
+                committed_at: repair.shared.committed_at(),
+                claimed_leader: claimed_leader(&snapshot.membership),
+            },
             data_lost: repair.data_loss.voters(snapshot),
             server: snapshot
                 .server
@@ -315,6 +318,7 @@ impl Sources<'_> {
             failures_tolerated: status.failures_tolerated,
             writable: status.is_writable,
             view: StatusView {
+                voter_source: Some(state.status.get().voter_list.source),
                 agents_only: status.has_only_agents,
                 partial: status.partial_reason.is_some(),
                 partial_reason: status.partial_reason.map(str::to_owned),

@@ -1,8 +1,8 @@
 //! Holds the change index of the status, and its inputs from the configuration and the file system.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
-use chronik_core::node::NodeId;
+use chronik_core::{node::NodeId, succession::VoterListReport};
 use chronik_rules::status::Problem;
 
 use crate::{
@@ -32,6 +32,12 @@ impl StatusInputs {
         }
     }
 
+    pub(crate) fn set_voter_list(&self, report: &VoterListReport) {
+        if self.get().voter_list != *report {
+            self.state.update(|state| state.voter_list = report.clone());
+        }
+    }
+
     pub(crate) fn set_unreachable(&self, members: Vec<NodeId>) {
         if self.get().unreachable != members {
             self.state.update(|state| state.unreachable = members);
@@ -43,6 +49,10 @@ impl StatusInputs {
 pub(crate) struct StatusState {
     pub(crate) index: u64,
     pub(crate) is_repair_off: bool,
+    /// The value of `--replace-failed`; `None` for `never`.
+    pub(crate) replace_after: Option<Duration>,
+    /// Published just before each snapshot.
+    pub(crate) voter_list: VoterListReport,
     /// True if the agent's view of the members is incomplete, because it has lost contact.
     pub(crate) is_cut_off: bool,
     pub(crate) statefulset: Option<String>,

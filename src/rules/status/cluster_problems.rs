@@ -7,14 +7,12 @@ use chronik_core::{
     membership::{MemberStatus, ReservedTag, datacenter},
     problem_code::Code,
     shared_state::verdict::{Finding, Health, MemberState},
-    succession,
 };
 
 use super::{
     advice::{Advice, LastResort, Task, list, plural},
-    pending_recovery,
+    agent_voters, pending_recovery,
     problem::{Problem, first_step_for},
-    serverless,
     situation::{Phase, Situation},
     voter_problems::{is_about_voter, scale_up},
     voters::{ServerStatus, VoterState},
@@ -39,7 +37,7 @@ pub(super) fn cluster_problems(situation: &Situation<'_>, of_voters: &[Problem])
         Phase::Unconfirmed => Some(slow_servers()),
         Phase::NoQuorum if pending_recovery::kept_host(situation).is_some() => None,
         Phase::NoQuorum => Some(lost_quorum(situation, of_voters)),
-        Phase::Quorate => vacancy(situation),
+        Phase::Quorate => agent_voters::vacancy(situation),
         // The verdict's findings, or bootstrap's reasons among the local problems, explain these phases.
         Phase::NotWritable | Phase::Recovering | Phase::Conflict | Phase::Quarantine => None,
     };
@@ -70,10 +68,12 @@ fn slow_servers() -> Problem {
 /// Returns the problem of a cluster in which this host sees no quorum, with the advice that applies.
 fn lost_quorum(situation: &Situation<'_>, of_voters: &[Problem]) -> Problem {
     let quorum = situation.facts.quorum;
-    if let Some(cluster) = situation.facts.self_replacing_cluster()
+    if let Some(cluster) = situation.facts.cluster_of_agents()
+        && situation.has_only_agents
+        && agent_voters::replaces_quickly(situation)
         && !situation.unseen().is_empty()
     {
-        return serverless::lost_quorum(situation, cluster);
+        return agent_voters::lost_quorum(situation, cluster);
     }
 
     if let Some(problem) = unmanaged_voters(situation) {
@@ -90,6 +90,8 @@ fn lost_quorum(situation: &Situation<'_>, of_voters: &[Problem]) -> Problem {
         return Problem::new(Code::QuorumUnknown, None, quorum.reasons.join("; "));
     } else if situation.has_only_agents {
         Problem::new(Code::QuorumLost, None, "most voters are out of reach")
+    } else if situation.facts.cluster_of_agents().is_some() {
+        Problem::new(Code::QuorumLost, None, "most voters are unavailable")
     } else if situation.may_be_cut_off() {
         // The voters that this host cannot see are enough for a quorum of their own.
         let message = "most voters are out of reach; if this host is the one that is cut off, \
@@ -255,19 +257,21 @@ fn harmless_advice(
 
     // This is advice only if too many voters have changed their addresses, and all of them are intact.
     advice.extend(situation.readdressing());
-    if outage.shortfall > 0 && !outage.unseen.is_empty() {
-        advice.push(Advice::BringBack(outage.shortfall, outage.unseen.clone()));
+    let existing = situation.unseen_but_existing();
+    if outage.shortfall > 0 && !existing.is_empty() {
+        advice.push(Advice::BringBack(outage.shortfall, existing));
     }
+    advice.extend(agent_voters::renewal_advice(situation).map(Advice::Text));
     advice
 }
 
 /// Returns the advice for a hopeless outage: the step that loses data, and what to consider before it.
 fn last_resort_advice(situation: &Situation<'_>, outage: Outage<'_>) -> Vec<Advice> {
     if situation.has_only_agents
-        && let Some(cluster) = situation.facts.serverless_cluster()
+        && let Some(cluster) = situation.facts.cluster_of_agents()
     {
         let add_hosts = "if they are permanently gone, start new hosts and check the status again";
-        let advice = serverless::override_advice(situation, cluster);
+        let advice = agent_voters::override_advice(situation, cluster);
         return vec![advice.unwrap_or_else(|| Advice::Text(add_hosts.to_owned()))];
     }
 
@@ -337,16 +341,9 @@ fn last_resort(situation: &Situation<'_>) -> Option<LastResort> {
         return None;
     }
 
-    // A restore through the backup store is preferred. A cluster that has no server and was never established has no
-    // data to recover, and is bootstrapped again.
+    // A restore through the backup store is preferred.
     if facts.can_restore() {
         return Some(LastResort::Restore);
-    }
-    if facts
-        .serverless_cluster()
-        .is_some_and(|cluster| !cluster.established)
-    {
-        return Some(new_bootstrap(situation));
     }
     recovery_from_survivor(situation)
 }
@@ -458,35 +455,9 @@ fn new_bootstrap(situation: &Situation<'_>) -> LastResort {
     // The present voters come first, because `false` sorts before `true`.
     servers.sort_by_key(|id| !voters.iter().any(|voter| voter.id == Some(*id)));
 
-    // A cluster in which no server has ever shown itself keeps its initial size, even while it lacks a voter.
-    let size = situation
-        .facts
-        .serverless_cluster()
-        .map_or(voters.len(), succession::target_size);
+    // The agents' own list may have a vacancy.
+    let size = voters.len().max(situation.facts.voter_list.target_size);
     LastResort::Override(servers.get(..size).unwrap_or_default().to_vec())
-}
-
-/// Returns a problem if a serverless cluster has fewer voters than it was founded with, because a removed voter has no
-/// successor yet. A cluster is serverless if no server has shown itself, so that the agents keep its voter list.
-fn vacancy(situation: &Situation<'_>) -> Option<Problem> {
-    let cluster = situation.facts.serverless_cluster()?;
-    let target = succession::target_size(cluster);
-    if cluster.voters.len() >= target {
-        return None;
-    }
-
-    let message = format!(
-        "the cluster has {} of its {target} voters",
-        cluster.voters.len()
-    );
-    let fix = match succession::waiting_hosts(cluster, situation.facts.membership).next() {
-        Some(host) => format!(
-            "if this persists, run `chronik-agent voters add {}`",
-            host.name
-        ),
-        None => "start a new host with --replace-voters".to_owned(),
-    };
-    Some(Problem::new(Code::BelowTarget, None, message).with_fix(fix))
 }
 
 /// Returns a problem for each server that still runs in a cluster that a recovery has replaced.

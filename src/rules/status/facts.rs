@@ -7,12 +7,13 @@ use std::{
 };
 
 use chronik_core::{
-    bootstrap::{self, Attestation},
-    membership::{Member, Membership},
+    bootstrap,
+    membership::Membership,
+    mode::{self, VoterSource},
     node::NodeId,
     quorum::Quorum,
     shared_state::verdict::Verdict,
-    succession,
+    succession::{Departure, VoterListReport},
     wire::{EncryptionStatus, ForeignSender},
 };
 
@@ -33,13 +34,11 @@ pub struct Facts<'a> {
     pub membership: &'a Membership,
     pub bootstrap: &'a bootstrap::Status,
     pub quorum: &'a Quorum,
+    pub voter_list: &'a VoterListReport,
     pub encryption: &'a EncryptionStatus,
     /// The planners' verdict, unless it is outdated.
     pub verdict: Option<&'a Verdict>,
-    /// When writes were last known to commit, unless the server has refused one since.
-    pub committed_at: Option<Instant>,
-    /// The only live agent that says that its server leads.
-    pub claimed_leader: Option<NodeId>,
+    pub leadership: Leadership,
     /// The voters whose agents have confirmed that their data is lost.
     pub data_lost: BTreeSet<NodeId>,
     /// `None` without a driver.
@@ -51,6 +50,15 @@ pub struct Facts<'a> {
     pub settings: Settings,
     /// The problems that depend on no other fact, such as a failing provider.
     pub standalone: Vec<Problem>,
+}
+
+/// The signs of a working leader that need no current verdict.
+#[derive(Debug)]
+pub struct Leadership {
+    /// When writes were last known to commit, unless the server has refused one since.
+    pub committed_at: Option<Instant>,
+    /// The only live agent that says that its server leads.
+    pub claimed_leader: Option<NodeId>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -159,28 +167,23 @@ impl Facts<'_> {
             .is_some_and(|cluster| cluster.established)
     }
 
-    /// Returns the cluster, if no server has shown itself in it, so that the agents keep its voters themselves.
-    pub(super) fn serverless_cluster(&self) -> Option<&bootstrap::Cluster> {
-        let cluster = self.bootstrap.cluster.as_ref()?;
-        let is_serverless =
-            self.server.is_none() && succession::is_serverless(cluster, self.membership);
-        is_serverless.then_some(cluster)
+    /// Returns the cluster, if the agents keep its voters themselves.
+    pub(super) fn cluster_of_agents(&self) -> Option<&bootstrap::Cluster> {
+        let has_driver = self.server.is_some() || self.verdict.is_some();
+        if has_driver || self.voter_list.source != VoterSource::Agents {
+            return None;
+        }
+        self.bootstrap.cluster.as_ref()
     }
 
-    /// Returns the cluster, if `--replace-voters` confirms that it has no server, and not just a silent one.
-    pub(super) fn self_replacing_cluster(&self) -> Option<&bootstrap::Cluster> {
-        let cluster = self.serverless_cluster()?;
-        let has_flag = self
-            .membership
-            .members
-            .values()
-            .any(succession::replaces_voters);
-        (has_flag && !cluster.established).then_some(cluster)
+    /// Returns the evidence that the voter with this id will not return.
+    pub(super) fn departure_of(&self, id: Option<NodeId>) -> Option<Departure> {
+        self.voter_list.gone.get(&id?).copied()
     }
 
     pub(super) fn has_only_agents(&self) -> bool {
         let has_driver = self.server.is_some() || self.verdict.is_some();
-        !has_driver && shows_no_server(self.membership, self.bootstrap)
+        !has_driver && mode::has_only_agents(self.membership, self.bootstrap)
     }
 
     pub(super) fn is_voter(&self) -> bool {
@@ -227,19 +230,4 @@ impl Facts<'_> {
             .get(&self.me)
             .map_or_else(|| self.me.to_string(), |me| me.name.to_string())
     }
-}
-
-/// Returns true if no server has reported to any agent. That chooses only the words of a message: a server may still be
-/// starting, or may read its decision without ever reporting.
-pub fn shows_no_server(membership: &Membership, bootstrap: &bootstrap::Status) -> bool {
-    let has_cluster_of_servers = bootstrap.cluster.as_ref().is_some_and(|cluster| {
-        cluster.established || !succession::is_serverless(cluster, membership)
-    });
-    let has_reported = |member: &Member| {
-        member.founding.attestation != Attestation::Silent || member.founding.established
-    };
-
-    bootstrap.server.is_none()
-        && !has_cluster_of_servers
-        && !membership.members.values().any(has_reported)
 }

@@ -8,12 +8,13 @@ use chronik_core::{
 
 use super::{
     advice::{Advice, Platform},
+    agent_voters,
     cluster_problems::silent_seeds,
     condition::condition_of,
     facts::{Backups, LocalServer, Probe},
+    ignored_settings,
     problem::Problem,
     reason_advice::{DIVERGED_FIX, ReasonContext, degrades},
-    serverless,
     situation::{Phase, Situation},
     voters::ServerStatus,
 };
@@ -46,7 +47,8 @@ pub(super) fn local_problems(situation: &Situation<'_>, listed: &[Problem]) -> V
     problems.retain(is_new);
 
     problems.extend(duplicate_address(situation));
-    problems.extend(serverless::unlisted_hosts(situation));
+    problems.extend(agent_voters::list_problems(situation));
+    problems.extend(ignored_settings::notes(situation));
     problems.extend(repair_off_note(situation));
     problems.extend(gossip_key_notes(situation));
     if let Some(backups) = &facts.backups {
@@ -70,7 +72,7 @@ fn bootstrap_problems(situation: &Situation<'_>) -> Vec<Problem> {
     }
     reasons.extend(&bootstrap.remarks);
     if situation.has_only_agents {
-        reasons.retain(|reason| !serverless::concerns_only_servers(reason));
+        reasons.retain(|reason| !agent_voters::concerns_only_servers(reason));
     }
     if let Some(fault) = &bootstrap.fault
         && !reasons.contains(&fault)

@@ -3,12 +3,14 @@
 use chronik_core::{
     bootstrap::{Attestation, Reason},
     membership::{Member, MemberStatus},
+    mode::VoterSource,
     problem_code::Code,
     quorum::QuorumStatus,
     shared_state::{
         TIMEOUT_GRACE,
         verdict::{Finding, NextStep},
     },
+    succession::Departure,
 };
 
 use super::{
@@ -93,6 +95,17 @@ impl<'a> Situation<'a> {
             .iter()
             .filter(|voter| !voter.is_in_contact && !voter.is_available && voter.held.is_none());
         unseen.map(|voter| voter.name.clone()).collect()
+    }
+
+    /// Returns the unseen voters whose instances are not known to be terminated.
+    pub(super) fn unseen_but_existing(&self) -> Vec<String> {
+        let mut names = self.unseen();
+        for voter in &self.voters {
+            if self.facts.departure_of(voter.id) == Some(Departure::Terminated) {
+                names.retain(|name| *name != voter.name);
+            }
+        }
+        names
     }
 
     /// Returns true if the unseen voters may have a quorum of their own.
@@ -334,6 +347,7 @@ fn phase(facts: &Facts<'_>, voters: &[VoterState], available: usize) -> Phase {
 /// Returns true if slow hosts or an election can explain the failed checks.
 fn may_be_slow(facts: &Facts<'_>, voters: &[VoterState]) -> bool {
     let has_just_committed = facts
+        .leadership
         .committed_at
         .is_some_and(|at| facts.now < at + TIMEOUT_GRACE);
     let maybe_running = voters.iter().filter(|voter| may_be_running(facts, voter));
@@ -366,10 +380,5 @@ fn is_discovery_only(facts: &Facts<'_>) -> bool {
         .iter()
         .any(|reason| matches!(reason, Reason::ExpectNotSet | Reason::Observer));
     let has_server = facts.server.is_some() || bootstrap.server.is_some();
-    if !never_bootstraps || has_server || bootstrap.cluster.is_some() {
-        return false;
-    }
-
-    let mut members = facts.membership.members.values();
-    members.all(|member| member.expect.is_none())
+    never_bootstraps && !has_server && facts.voter_list.source == VoterSource::None
 }

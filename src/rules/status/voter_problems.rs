@@ -5,13 +5,14 @@ use chronik_core::{
     node::pod_ordinal,
     problem_code::Code,
     shared_state::verdict::Finding,
+    succession::Departure,
 };
 
 use super::{
     advice::{Advice, Platform, Task, list},
+    agent_voters,
     condition::Condition,
     problem::Problem,
-    serverless,
     situation::{Phase, Situation},
     voters::{Progress, ServerStatus, VoterState},
 };
@@ -226,12 +227,16 @@ fn impaired_server(situation: &Situation<'_>, voter: &VoterState) -> Option<Prob
 fn down_server(situation: &Situation<'_>, voter: &VoterState) -> Problem {
     let mut problem = root_cause(situation, voter);
 
-    if let Some(cluster) = situation.facts.self_replacing_cluster() {
-        problem.advice.clear();
-        return problem.with(serverless::missing_voter_advice(
-            situation,
-            cluster,
-            &voter.name,
+    if let Some(cluster) = situation.facts.cluster_of_agents()
+        && !voter.is_in_contact
+        && voter.held.is_none()
+    {
+        // Such a group replaces its hosts instead of starting them again.
+        if agent_voters::replaces_quickly(situation) && situation.has_only_agents {
+            problem.advice.clear();
+        }
+        return problem.with(agent_voters::missing_voter_advice(
+            situation, cluster, voter,
         ));
     }
 
@@ -358,6 +363,18 @@ fn unresponsive_voter(situation: &Situation<'_>, voter: &VoterState, code: Code)
     if !voter.is_in_contact {
         let state = agent_state(voter);
         let message = format!("voter {name} is unavailable: its agent {state}");
+        match situation.facts.departure_of(voter.id) {
+            Some(Departure::Terminated) => {
+                let message = format!("{message}, and its instance is terminated");
+                return Problem::new(code, Some(name), message);
+            }
+            Some(Departure::Retired) => {
+                let message = format!("voter {name} is unavailable: it has left permanently");
+                return Problem::new(code, Some(name), message);
+            }
+            Some(Departure::Unlisted) | None => {}
+        }
+
         let task = if situation.has_only_agents {
             Task::StartAgent
         } else {
@@ -407,15 +424,6 @@ fn replacement_advice(situation: &Situation<'_>, voter: &VoterState) -> Option<A
     let name = &voter.name;
     if situation.phase != Phase::Quorate || voter.held.is_some() {
         return None;
-    }
-
-    // In a cluster without a server, the agents keep the list of voters themselves, and no planner replaces one.
-    if facts.serverless_cluster().is_some() && !voter.is_in_contact {
-        return Some(Advice::Text(format!(
-            "if it is permanently gone, start a new host and run \
-             `chronik-agent voters replace {name}`, or add --replace-voters wherever \
-             --bootstrap-expect is set, which does that automatically"
-        )));
     }
 
     // No agent is known to manage the membership, so only the server's own tool can replace a member. That is advised

@@ -345,7 +345,7 @@ impl Facts<'_> {
         probed: Option<&ProbedMember>,
     ) -> bool {
         let Some(local_server) = self.server_view() else {
-            return match self.claimed_leader {
+            return match self.leadership.claimed_leader {
                 Some(leader) => id == Some(leader),
                 None => assessed.is_some_and(|member| member.is_leader),
             };

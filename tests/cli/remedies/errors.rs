@@ -41,7 +41,13 @@ fn coverage_table() -> Vec<(&'static str, MessageCoverage)> {
     let known_ids = || Test("suggested_command_lists_known_clusters_and_agents");
     let succeeded = || Test("test_voters_replace_by_hand");
     vec![
-        ("a cluster without a server keeps its", succeeded()),
+        ("the agents keep as many voters as", succeeded()),
+        ("the cluster keeps its {} voters", succeeded()),
+        (
+            "`chronik-agent voters replace {}`",
+            Test("status_names_the_settings_that_keep_the_voters_as_they_are"),
+        ),
+        ("{obstacle}: see `chronik-agent discovery`", Informational),
         (
             "`chronik-agent bootstrap override --founders {ids}`{place}",
             Test("crashed_founders_are_replaced_by_an_override_without_data_warnings"),

@@ -1,5 +1,7 @@
 //! A cluster without a server, whose hosts are replaced one after another.
 
+mod defaults;
+mod group;
 mod scaling;
 
 use std::{collections::BTreeSet, time::Duration};
@@ -126,20 +128,6 @@ fn quorum_outlives_all_initial_hosts_despite_loss_and_restarts() {
             assert_ne!(cluster.world.decision_name(new), "bootstrap", "seed {seed}");
         }
     }
-}
-
-/// A new host takes a failed voter's place only with `Participation::Successor`.
-#[test]
-fn failed_voter_is_not_replaced_if_succession_is_off() {
-    let [survivor, _, crashed] = FOUNDERS;
-    let mut cluster = Cluster::start(0, Participation::Voter);
-    let founders = cluster.voters_of(survivor);
-
-    cluster.world.crash(crashed);
-    cluster.add_host();
-    cluster.world.run_for(60 * SECOND);
-
-    assert_eq!(cluster.voters_of(survivor), founders);
 }
 
 #[test]

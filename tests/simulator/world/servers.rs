@@ -26,6 +26,9 @@ use super::{HostIndex, Simulation, network::SimEvent, process::SimProcess};
 /// Interval of a server's heartbeats.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 
+/// The default of `--replace-failed`.
+pub(crate) const REPLACE_AFTER: Duration = Duration::from_secs(600);
+
 /// An agent's bootstrap settings.
 #[derive(Clone)]
 pub(crate) struct SimBootstrapSettings {
@@ -66,6 +69,8 @@ pub(crate) struct SimDiskFaults {
     pub(crate) sends_before_persist: bool,
     /// Injected bug: a wiped disk keeps the node id.
     pub(crate) keeps_id: bool,
+    /// The scenario completes the writes of the succession's record itself.
+    pub(crate) holds_succession_writes: bool,
 }
 
 impl SimDiskFaults {
@@ -347,6 +352,7 @@ impl Simulation {
         machine.set_seeds(host.seeds.iter().copied(), self.now);
         if let Some((participation, stored)) = host.succession.clone() {
             machine.start_succession(participation, stored, self.rng.random(), self.now);
+            machine.set_replace_after(Some(REPLACE_AFTER));
         }
         host.process = Some(SimProcess::Machine(Box::new(machine)));
         let boot = host.boot;
@@ -386,7 +392,9 @@ impl Simulation {
             return true;
         };
         machine.finish_input(now);
-        self.save_succession(node);
+        if !self.disk.holds_succession_writes {
+            self.save_succession(node);
+        }
         while let Some(save) = self.machine_mut(node).and_then(Machine::poll_save) {
             let crashes = |world: &mut Self| world.rng.random_ratio(world.disk.crashes, 1_000);
             let lost = crashes(self);

@@ -11,11 +11,11 @@ use super::{
     all_founders_empty_check::SERVER_WAITING_TTL,
     reason::Reason,
     recovery::PendingRecovery,
+    successors::Successors,
 };
 use crate::{
     bootstrap::{
         cluster::{
-            Voter,
             founder_expectation::FounderExpectation,
             initial_config::{ClusterId, Founder},
         },
@@ -60,7 +60,7 @@ pub(crate) struct DecisionInputs {
     /// The request that the local server recover the cluster as its only voter.
     recovery: Option<PendingRecovery>,
     /// The voters of this cluster, if it has no server and its agents have changed them.
-    successors: Option<(ClusterId, Vec<Voter>)>,
+    successors: Option<Successors>,
     storage: StorageHealth,
 }
 
@@ -131,13 +131,16 @@ impl DecisionInputs {
         &self.config
     }
 
-    pub(crate) fn successors(&self, cluster_id: ClusterId) -> Option<&[Voter]> {
-        let (id, voters) = self.successors.as_ref()?;
-        (*id == cluster_id).then_some(voters)
+    pub(crate) fn successors(&self, cluster_id: ClusterId) -> Option<&Successors> {
+        let successors = self.successors.as_ref()?;
+        (successors.cluster_id == cluster_id).then_some(successors)
     }
 
-    pub(crate) fn set_successors(&mut self, cluster_id: ClusterId, voters: Vec<Voter>) {
-        self.successors = Some((cluster_id, voters));
+    /// Returns true if they have changed.
+    pub(crate) fn set_successors(&mut self, successors: Option<Successors>) -> bool {
+        let has_changed = self.successors != successors;
+        self.successors = successors;
+        has_changed
     }
 
     pub(crate) fn set_terms(&mut self, expectation: Option<FounderExpectation>) {

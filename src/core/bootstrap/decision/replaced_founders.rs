@@ -1,6 +1,9 @@
-//! Adapts the decision to a cluster without a server whose agents have replaced some of its initial members.
+//! Adapts the decision to a cluster whose agents have replaced some of its initial members.
 //!
-//! This only ever withholds a `bootstrap`. The successors cannot bootstrap without an operator, because a replaced
+//! This only ever withholds the start of an empty server, or turns a `bootstrap` into a `join`.
+//! `model_check/replaced_voters` checks that.
+//!
+//! The successors cannot bootstrap without an operator, because a replaced
 //! founder that is out of reach, or runs release 0.6.0, may still do so with the initial configuration.
 
 use super::{
@@ -14,6 +17,7 @@ use crate::{
         config::ServerJoinMethod,
         peer_view::Attestation,
         replicated::active_clusters::ActiveClusters,
+        storage::start_history::EmptyServerClass,
     },
     node::NodeId,
 };
@@ -23,38 +27,61 @@ pub(super) fn adapt(
     inputs: &DecisionInputs,
     active: &ActiveClusters<'_>,
     cluster: &Cluster,
+    empty_server: Option<EmptyServerClass>,
     decision: Decision,
 ) -> Decision {
-    let Some(voters) = inputs.successors(cluster.id) else {
+    let Some(successors) = inputs.successors(cluster.id) else {
         return decision;
     };
-    // Once a server has data, the servers' own cluster counts, and that began with the initial members.
-    let has_data = inputs.server_holds_data() || !active.clusters[&cluster.id].reporters.is_empty();
-    if cluster.established || has_data {
+    let voters = &successors.voters;
+    let is_voter = includes(voters, inputs.own_entry().id);
+    let has_driver = inputs.config().entry != ServerJoinMethod::Free;
+    let has_run = cluster.established
+        || inputs.server_holds_data()
+        || !active.clusters[&cluster.id].reporters.is_empty();
+    if has_driver && has_run {
         return decision;
     }
 
     let only_lacks_cluster =
         decision.group().is_some() || decision.reasons() == [Reason::NobodyAdmits];
-    if only_lacks_cluster && cannot_form(inputs, cluster, voters) {
+    if !has_run && only_lacks_cluster && cannot_form(inputs, cluster, voters) {
         let reasons = vec![override_reason(inputs, cluster, voters)];
         return Decision::Wait { reasons };
     }
 
-    let is_voter = includes(voters, inputs.own_entry().id);
+    // Only a server's own list shows that it no longer counts a member.
+    let may_be_member = is_voter || successors.config_index.is_none();
+    let has_lost_data = empty_server == Some(EmptyServerClass::PossibleDataLoss);
+
     let with_voters = |mut group: Group| {
-        group.voters = voters.to_vec();
+        group.voters.clone_from(voters);
         group.me.voter = is_voter;
         group
     };
     match decision {
+        Decision::Join(_) if has_lost_data && may_be_member && !has_driver => {
+            let reasons = vec![Reason::ServerStateLost {
+                cluster_id: cluster.id,
+            }];
+            Decision::Wait { reasons }
+        }
+        // The servers' own cluster began with the initial members, whatever the agents have agreed since.
+        Decision::Bootstrap(mut group) if inputs.server_holds_data() || (has_run && is_voter) => {
+            group.me.voter = is_voter;
+            Decision::Bootstrap(group)
+        }
         Decision::Bootstrap(group) if is_voter => Decision::Bootstrap(with_voters(group)),
-        Decision::Bootstrap(_) if inputs.config().entry != ServerJoinMethod::Free => {
+        Decision::Bootstrap(_) if has_driver => {
             let reasons = vec![Reason::NobodyAdmits];
             Decision::Wait { reasons }
         }
         Decision::Bootstrap(group) | Decision::Join(group) => Decision::Join(with_voters(group)),
-        Decision::Resume(_) | Decision::Wait { .. } | Decision::Conflict(_) => decision,
+        Decision::Resume(mut group) => {
+            group.me.voter = is_voter;
+            Decision::Resume(group)
+        }
+        Decision::Wait { .. } | Decision::Conflict(_) => decision,
     }
 }
 

@@ -15,7 +15,7 @@ use crate::{
         server_report::KnownAgent,
         storage::record::BootstrapRecord,
     },
-    node::{EndpointName, NodeId},
+    node::{EndpointName, Endpoints, NodeId},
 };
 
 /// Returns the reason to wait if an empty local server has the endpoint of a voter that may have run. `announced` holds
@@ -31,11 +31,59 @@ pub(super) fn wait_reason(
         return None;
     }
 
-    let details = describe_reused_endpoint(&cluster.voters, cluster, record, inputs)
-        .or_else(|| describe_reused_endpoint(announced, cluster, record, inputs))?;
+    let among = |voters| describe_reused_endpoint(voters, cluster, record, inputs);
+    let among_known_voters = || among(&cluster.voters).or_else(|| among(announced));
+    let details = match inputs.successors(cluster.id) {
+        Some(listed) if listed.config_index.is_some() => {
+            if listed.apply_to(cluster).has_voter(inputs.own_entry().id) {
+                return None;
+            }
+            among(&listed.voters)?
+        }
+        // The servers may still count a voter that the agents have replaced.
+        Some(_) => {
+            among_known_voters().or_else(|| describe_former_server(cluster, record, inputs))?
+        }
+        None => among_known_voters()?,
+    };
     let remedy = "remove that voter with the server's own tool, then list the remaining ones with \
                   `chronik-agent bootstrap complete --voter VOTER` on one of their hosts";
     Some(WaitCause::ENDPOINT_IN_USE.reason(&details, remedy))
+}
+
+/// Describes the first local endpoint at which the server of another agent has held this cluster's data.
+fn describe_former_server(
+    cluster: &Cluster,
+    record: &BootstrapRecord,
+    inputs: &DecisionInputs,
+) -> Option<String> {
+    let me = inputs.own_entry();
+
+    for (name, address) in &me.endpoints {
+        // An endpoint that the servers share, such as a load balancer's, identifies none of them.
+        let has_endpoint = |endpoints: &Endpoints| endpoints.get(name) == Some(address);
+        if cluster
+            .voters
+            .iter()
+            .any(|founder| has_endpoint(&founder.endpoints))
+        {
+            continue;
+        }
+
+        for (&id, report) in record.knowledge.server_reports() {
+            let claim = report.holds.as_ref();
+            let holds_data = claim.is_some_and(|claim| claim.cluster_id == cluster.id);
+            let ran_here =
+                ReportedEndpoints::of(report).is_some_and(|reported| has_endpoint(&reported.0));
+            if id != me.id && holds_data && ran_here && !record.knowledge.is_gone(id) {
+                return Some(format!(
+                    "{name}={address} belongs to voter {}",
+                    inputs.name_of(id)
+                ));
+            }
+        }
+    }
+    None
 }
 
 /// Describes the first local endpoint that belongs to one of `voters`, if that voter may have run.

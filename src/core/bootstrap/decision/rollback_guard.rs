@@ -8,7 +8,7 @@
 //! A majority that returns from an outage also waits for the other voters' agents, because one of them may have been
 //! recovered meanwhile. Only that wait is bounded.
 
-use std::{collections::BTreeSet, time::Instant};
+use std::{borrow::Cow, collections::BTreeSet, time::Instant};
 
 use super::{
     DecisionOutcome,
@@ -129,7 +129,8 @@ impl RollbackGuard {
         record: &BootstrapRecord,
         inputs: &DecisionInputs,
     ) -> bool {
-        !self.checked.contains(&cluster.id) && guard_applies(cluster, record, inputs)
+        !self.checked.contains(&cluster.id)
+            && guard_applies(&with_witnesses(cluster, inputs), record, inputs)
     }
 
     /// Returns the time at which [`Self::advance`] has requests to repeat.
@@ -158,7 +159,7 @@ impl RollbackGuard {
         };
 
         let may_search = now < search_until;
-        match self.next_step(cluster, record, inputs, may_search) {
+        match self.next_step(&with_witnesses(cluster, inputs), record, inputs, may_search) {
             NextStep::Idle => Vec::new(),
             NextStep::Finish => {
                 self.checked.insert(cluster.id);
@@ -240,7 +241,7 @@ impl RollbackGuard {
         let starts_server = outcome.decision.group().is_some();
         if starts_server
             && let Some(cluster) = &outcome.cluster
-            && let Some(reason) = self.wait_reason(cluster, saved, inputs)
+            && let Some(reason) = self.wait_reason(&with_witnesses(cluster, inputs), saved, inputs)
         {
             outcome.replace_with_wait(vec![reason]);
         }
@@ -356,6 +357,26 @@ impl RollbackGuard {
     }
 }
 
+/// Returns `cluster` with the voters whose agents the guard asks.
+///
+/// Those are the successors, because the initial members may be gone. While only the initial members have a live
+/// majority, their servers may have a quorum, so the agents' own list must not hold them back.
+fn with_witnesses<'a>(cluster: &'a Cluster, inputs: &DecisionInputs) -> Cow<'a, Cluster> {
+    let has_live_majority = |voters: &[Voter]| {
+        let ids = voters.iter().filter_map(|voter| voter.id);
+        ids.filter(|id| inputs.is_alive(*id)).count() > voters.len() / 2
+    };
+
+    match inputs.successors(cluster.id) {
+        Some(successors)
+            if has_live_majority(&successors.voters) || !has_live_majority(&cluster.voters) =>
+        {
+            Cow::Owned(successors.apply_to(cluster))
+        }
+        Some(_) | None => Cow::Borrowed(cluster),
+    }
+}
+
 /// Returns the agent to ask about a voter. This is the voter's own agent or, if that one is not alive, a live agent
 /// that now advertises the voter's endpoints. Returns `None` if the voter has no agent.
 pub(crate) fn agent_of(
@@ -405,7 +426,9 @@ fn guard_applies(cluster: &Cluster, record: &BootstrapRecord, inputs: &DecisionI
     let is_retry = record
         .start_history(cluster.id)
         .is_some_and(|history| inputs.is_repeated_start_request(history));
-    let is_unchecked_voter = cluster.has_voter(record.node_id()) && !is_retry;
+    let me = record.node_id();
+    let may_still_be_counted = cluster.has_founder(me) && inputs.successors(cluster.id).is_some();
+    let is_unchecked_voter = (cluster.has_voter(me) || may_still_be_counted) && !is_retry;
     // An empty newcomer is checked if only an up-to-date voter list can show that no old voter had its endpoints.
     is_unchecked_voter || needs_current_voters(cluster, record, inputs)
 }

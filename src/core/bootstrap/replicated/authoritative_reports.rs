@@ -317,7 +317,7 @@ impl<'a> ReportAuthority<'a> {
     /// Returns the voter list with the highest version, whatever its generation, that one of `trusted`, or a voter that
     /// they list, has published for the cluster. Listed voters are followed transitively, and empty lists are ignored.
     /// The caller uses this if `select_voter_list` finds no list, and passes the nodes that the succession of voters
-    /// has chosen. The result is shown to API readers and stops that succession, but bootstrap does not act on it.
+    /// has chosen. The result takes the place of that list, and stops the succession.
     pub(crate) fn latest_list_by(
         self,
         id: ClusterId,

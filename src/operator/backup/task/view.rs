@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use chronik_core::bootstrap::BootstrapPolicy;
+use chronik_core::succession::digest;
 use chronik_providers::text::abridged;
 use chronik_rules::disaster_recovery::{
     self, Deployment, Launcher, RecordedMember, ServerFacts, Settings, View,
@@ -12,7 +13,6 @@ use crate::{
     backup_state::{LauncherReport, seed_digests},
     config::Config,
     handle::Handle,
-    operator::cloud::termination::digest,
     os::{clock::now, kubernetes},
     servers::{LocalServerState, launch::data_dir::unix_ms},
     snapshot::Snapshot,

@@ -1,211 +1,15 @@
 //! A group of cloud instances or pods, of which several stop or are terminated at once.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::{Duration, Instant},
-};
+use chronik_core::succession::Obstacle;
 
-use chronik_core::{
-    bootstrap::ClusterId,
-    membership::ReservedTag,
-    node::Role,
-    succession::{HANDOVER_TIMEOUT, Inventory, Participation},
+use super::{
+    FOUNDERS, SECOND,
+    group::{Group, instance},
 };
-
-use super::{Cluster, FOUNDERS, SECOND};
 use crate::{
     support::seed_count,
-    world::{HostIndex, Simulation, servers::SimBootstrapSettings},
+    world::{HostIndex, Simulation},
 };
-
-const TICK: Duration = Duration::from_millis(20);
-
-/// Plays the platform, which keeps no record of a terminated host, and the agents' event loops.
-struct Group {
-    cluster: Cluster,
-    /// The hosts that exist, whether or not they run.
-    existing: BTreeSet<HostIndex>,
-    /// The hosts that exist, but no longer match the providers' spec.
-    untagged: BTreeSet<HostIndex>,
-    handover_deadlines: BTreeMap<HostIndex, Instant>,
-}
-
-fn instance(host: HostIndex) -> String {
-    format!("cloud:{host}")
-}
-
-impl Group {
-    fn with_three_voters(seed: u64) -> Self {
-        let mut group = Self {
-            cluster: Cluster::start(seed, Participation::Successor),
-            existing: FOUNDERS.into(),
-            untagged: BTreeSet::new(),
-            handover_deadlines: BTreeMap::new(),
-        };
-        for host in FOUNDERS {
-            group.announce_scope(host, "here");
-        }
-        group.run_for(2 * SECOND);
-        group
-    }
-
-    fn announce_scope(&mut self, host: HostIndex, scope: &str) {
-        let instance = instance(host);
-        let tags = [
-            (ReservedTag::Instance, Some(instance.as_str())),
-            (ReservedTag::Scope, Some(scope)),
-        ];
-        let now = self.cluster.world.now;
-        self.cluster
-            .world
-            .machine_mut(host)
-            .unwrap()
-            .set_tags(tags, now);
-    }
-
-    fn launch(&mut self, count: usize) -> Vec<HostIndex> {
-        let hosts: Vec<_> = (0..count).map(|_| self.cluster.add_host()).collect();
-        for host in &hosts {
-            self.existing.insert(*host);
-            self.announce_scope(*host, "here");
-        }
-        self.run_for(3 * SECOND);
-        hosts
-    }
-
-    fn add_observer(&mut self) -> HostIndex {
-        let settings = SimBootstrapSettings {
-            role: Role::Observer,
-            ..SimBootstrapSettings::expect(0)
-        };
-        let observer = self.cluster.world.add_server(settings, Vec::new());
-        self.cluster
-            .world
-            .set_participation(observer, Participation::Voter);
-        self.cluster.world.start(observer);
-        self.poll_provider(observer);
-        observer
-    }
-
-    fn poll_provider(&mut self, host: HostIndex) {
-        let seeds = self.existing.iter().copied().map(Simulation::addr_of);
-        self.cluster.world.set_seeds(host, seeds.collect());
-        self.run_for(10 * SECOND);
-    }
-
-    /// Sends SIGTERM. The hosts still exist afterwards, so only a handover can save the quorum.
-    fn stop_gracefully(&mut self, hosts: &[HostIndex]) {
-        self.cluster.hosts.retain(|host| !hosts.contains(host));
-        for host in hosts {
-            let deadline = self.cluster.world.now + HANDOVER_TIMEOUT;
-            self.cluster
-                .world
-                .machine_mut(*host)
-                .unwrap()
-                .begin_handover();
-            self.handover_deadlines.insert(*host, deadline);
-            self.run_for(TICK);
-        }
-        self.run_for(HANDOVER_TIMEOUT + 2 * SECOND);
-    }
-
-    fn power_off(&mut self, hosts: &[HostIndex]) {
-        self.cluster.hosts.retain(|host| !hosts.contains(host));
-        for host in hosts {
-            self.cluster.world.crash(*host);
-        }
-    }
-
-    fn terminate(&mut self, hosts: &[HostIndex]) {
-        self.power_off(hosts);
-        self.existing.retain(|host| !hosts.contains(host));
-    }
-
-    fn power_on(&mut self, host: HostIndex) {
-        self.cluster.world.start(host);
-        self.cluster.hosts.push(host);
-        self.announce_scope(host, "here");
-    }
-
-    fn set_maintenance(&mut self, is_on: bool) {
-        for host in &self.cluster.hosts {
-            self.cluster
-                .world
-                .machine_mut(*host)
-                .unwrap()
-                .set_maintenance(is_on);
-        }
-    }
-
-    fn run_for(&mut self, duration: Duration) {
-        let end = self.cluster.world.now + duration;
-        while self.cluster.world.now < end {
-            self.leave_after_handovers();
-            for host in self.cluster.hosts.clone() {
-                self.answer_request(host);
-            }
-            self.cluster.world.run_for(TICK);
-        }
-    }
-
-    fn leave_after_handovers(&mut self) {
-        let world = &mut self.cluster.world;
-        for (host, deadline) in self.handover_deadlines.clone() {
-            if world.now >= deadline || !world.machine(host).can_hand_over() {
-                self.handover_deadlines.remove(&host);
-                world.leave(host);
-            }
-        }
-    }
-
-    fn answer_request(&mut self, host: HostIndex) {
-        let now = self.cluster.world.now;
-        let machine = self.cluster.world.machine_mut(host).unwrap();
-        let Some(request) = machine.inventory_request() else {
-            return;
-        };
-
-        let listed = self.existing.difference(&self.untagged);
-        let inventory = Inventory {
-            number: request.number,
-            hosts: listed
-                .map(|host| (instance(*host), [Simulation::addr_of(*host)].into()))
-                .collect(),
-            terminated: BTreeSet::new(),
-            existing: self.existing.iter().copied().map(instance).collect(),
-        };
-        machine.handle_inventory(&inventory, now);
-    }
-
-    fn has_quorum(&self, host: HostIndex) -> bool {
-        self.cluster.world.quorum(host).has_quorum()
-    }
-
-    fn cluster_id_on(&self, host: HostIndex) -> Option<ClusterId> {
-        let cluster = self.cluster.world.machine(host).founding().cluster.as_ref();
-        cluster.map(|cluster| cluster.id)
-    }
-
-    #[track_caller]
-    fn assert_reaches_full_quorum(&mut self) {
-        self.run_for(5 * SECOND);
-        for _ in 0..60 {
-            if self.cluster.hosts.iter().all(|host| self.has_quorum(*host)) {
-                break;
-            }
-            self.run_for(SECOND);
-        }
-        self.cluster.assert_all_come_to_agree_on_three_live_voters();
-    }
-
-    #[track_caller]
-    fn assert_stays_without_quorum(&mut self) {
-        self.run_for(60 * SECOND);
-        for host in &self.cluster.hosts {
-            assert!(!self.has_quorum(*host), "host {host}");
-        }
-    }
-}
 
 /// Returns seeds with and without a gossip key.
 fn seeds() -> std::ops::Range<u64> {
@@ -523,4 +327,161 @@ fn voter_of_an_earlier_cluster_still_causes_a_conflict() {
     group.run_for(30 * SECOND);
 
     assert_eq!(group.cluster.world.decision_name(newcomer), "conflict");
+}
+
+/// The group has been scaled to zero and back, while one of its voters was stopped.
+#[test]
+fn stopped_voter_gives_up_its_cluster_once_the_others_are_terminated() {
+    for seed in seeds() {
+        let [returning, others @ ..] = FOUNDERS;
+        let mut group = Group::with_three_voters(seed);
+        group.power_off(&[returning]);
+        group.terminate(&others);
+        let newcomer = group.launch(3)[0];
+        group.assert_reaches_full_quorum();
+        let second_cluster = group.cluster_id_on(newcomer);
+
+        group.power_on(returning);
+        group.poll_provider(returning);
+
+        group.assert_reaches_full_quorum();
+        assert_eq!(group.cluster_id_on(returning), second_cluster);
+        assert_eq!(group.cluster.world.decision_name(returning), "join");
+    }
+}
+
+/// Each write syncs the file and its directory, and a sync takes 300 ms.
+#[test]
+fn all_voters_hand_over_on_slow_disks() {
+    for seed in seeds() {
+        let mut group = Group::with_three_voters(seed);
+        group.launch(3);
+        group.slow_down_disks(SECOND * 6 / 10);
+
+        group.stop_gracefully(&FOUNDERS);
+
+        for host in &group.cluster.hosts {
+            let quorum = group.cluster.world.quorum(*host);
+            assert_eq!((quorum.voters_alive, quorum.voters), (3, 3), "seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn every_host_names_the_stopped_instance_that_blocks_a_new_list() {
+    let mut group = Group::with_three_voters(0);
+    let warm = group.launch(3)[0];
+    group.power_off(&[warm]);
+
+    group.terminate(&FOUNDERS[..2]);
+    group.assert_stays_without_quorum();
+    for host in &group.cluster.hosts {
+        let report = group.cluster.world.machine(*host).voter_list();
+        assert_eq!(report.obstacle, Some(Obstacle::SilentHost(instance(warm))));
+        assert!(!report.is_restarted);
+    }
+
+    group.terminate(&[warm]);
+    group.assert_reaches_full_quorum();
+    for host in &group.cluster.hosts {
+        let report = group.cluster.world.machine(*host).voter_list();
+        assert_eq!(report.obstacle, None);
+        assert!(report.is_restarted);
+    }
+}
+
+/// Returns a group in which two of the three voters are not listed by the platform, and those two.
+fn group_with_unlisted_majority() -> (Group, [HostIndex; 2]) {
+    let mut group = Group::with_three_voters(0);
+    let unlisted = [group.cluster.add_host(), group.cluster.add_host()];
+    group.run_for(3 * SECOND);
+    group.stop_gracefully(&FOUNDERS[..2]);
+    group.terminate(&FOUNDERS[..2]);
+    (group, unlisted)
+}
+
+#[test]
+fn voters_that_are_terminated_before_they_are_listed_are_replaced() {
+    let (mut group, unlisted) = group_with_unlisted_majority();
+
+    group.terminate(&unlisted);
+    group.launch(2);
+
+    group.assert_reaches_full_quorum();
+}
+
+#[test]
+fn voters_that_are_listed_late_are_not_replaced() {
+    let (mut group, unlisted) = group_with_unlisted_majority();
+    group.power_off(&unlisted);
+    group.launch(2);
+
+    group.run_for(30 * SECOND);
+    group.existing.extend(unlisted);
+
+    group.assert_stays_without_quorum();
+}
+
+/// The platform would not list such hosts even if they ran.
+#[test]
+fn voters_that_have_long_lacked_their_tag_are_not_replaced() {
+    let (mut group, unlisted) = group_with_unlisted_majority();
+    group.run_for(90 * SECOND);
+
+    group.power_off(&unlisted);
+    group.launch(2);
+
+    group.assert_stays_without_quorum();
+}
+
+#[test]
+fn listed_host_takes_a_vote_before_an_unlisted_one() {
+    for seed in seeds() {
+        let mut group = Group::with_three_voters(seed);
+        group.cluster.add_host();
+        group.cluster.add_host();
+        let listed = group.launch(1)[0];
+
+        group.stop_gracefully(&FOUNDERS[..1]);
+
+        let voters = group.cluster.voters_of(listed);
+        assert!(
+            voters.contains(&group.cluster.world.id(listed)),
+            "seed {seed}"
+        );
+    }
+}
+
+/// The platform lists the successors late, so the hosts that are cut off restart the list. There is no gossip key.
+#[test]
+fn second_list_is_a_conflict_until_the_providers_list_its_voters() {
+    let mut group = Group::with_three_voters(0);
+    let cut_off = group.launch(2);
+    let successors = group.launch(3);
+    group.untagged.extend(&successors);
+    group.cluster.world.cut(&cut_off, &FOUNDERS);
+    group.cluster.world.cut(&cut_off, &successors);
+    group.stop_gracefully(&FOUNDERS);
+    group.terminate(&FOUNDERS);
+    group.run_for(30 * SECOND);
+    assert!(group.has_quorum(cut_off[0]) && group.has_quorum(successors[0]));
+
+    let own_side: Vec<_> = successors
+        .iter()
+        .copied()
+        .map(Simulation::addr_of)
+        .collect();
+    for host in &successors {
+        group.cluster.world.set_seeds(*host, own_side.clone());
+    }
+    // This keeps the restarted list at its two voters.
+    group.set_maintenance(true);
+    group.cluster.world.heal();
+    group.run_for(60 * SECOND);
+    let report = group.cluster.world.machine(successors[0]).voter_list();
+    assert_eq!(report.rivals.len(), cut_off.len());
+
+    group.set_maintenance(false);
+    group.poll_provider(successors[0]);
+    group.assert_reaches_full_quorum();
 }

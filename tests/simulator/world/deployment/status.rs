@@ -57,12 +57,15 @@ impl Deployment {
             membership,
             bootstrap: machine.founding(),
             quorum: machine.quorum(),
+            voter_list: machine.voter_list(),
             encryption: &machine.secrecy(),
             verdict: verdict
                 .as_ref()
                 .filter(|it| !machine.quorum().stale || it.author == me || !it.is_writable),
-            committed_at,
-            claimed_leader: None,
+            leadership: status::Leadership {
+                committed_at,
+                claimed_leader: None,
+            },
             data_lost: self
                 .voters()
                 .into_iter()

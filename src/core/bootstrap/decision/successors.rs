@@ -1,0 +1,24 @@
+//! Describes the voters that have taken the place of the initial members.
+
+use crate::bootstrap::cluster::{Cluster, Voter, initial_config::ClusterId};
+
+/// The agents' own list of voters, or the list from one of those voters' servers.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct Successors {
+    pub(crate) cluster_id: ClusterId,
+    pub(crate) voters: Vec<Voter>,
+    /// The version of a server's list; `None` for the agents' own.
+    pub(crate) config_index: Option<u64>,
+}
+
+impl Successors {
+    pub(crate) fn apply_to(&self, cluster: &Cluster) -> Cluster {
+        Cluster {
+            id: cluster.id,
+            founding: cluster.founding.clone(),
+            voters: self.voters.clone(),
+            config_index: self.config_index.unwrap_or(cluster.config_index),
+            established: cluster.established || self.config_index.is_some(),
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! Decides which missing voters are permanently gone.
+//!
+//! Each voter judges by its own evidence and announces the result. Without `--replace-voters`, a waiting host asks for a
+//! place only once a majority has done so. It may have only just started, and so have no evidence itself.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    time::{Duration, Instant},
+};
+
+use sha2::{Digest as _, Sha256};
+
+use super::{
+    notes::{Departure, Notes},
+    policy::Policy,
+    voter_hosts::VoterHosts,
+};
+use crate::{
+    bootstrap::{Cluster, SeedListing},
+    membership::{Membership, ReservedTag},
+    node::NodeId,
+};
+
+/// The addresses that the providers list.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Listing<'a> {
+    pub(crate) seeds: &'a BTreeMap<SocketAddr, SeedListing>,
+    /// False if a provider's latest lookup has failed, even in part.
+    pub(crate) is_complete: bool,
+}
+
+/// One voter's evidence about the others.
+#[derive(Debug, Default)]
+pub(super) struct Departures {
+    pub(super) gone: BTreeMap<NodeId, Departure>,
+    unlisted_since: BTreeMap<NodeId, Instant>,
+    /// When the next voter will have been unlisted for long enough.
+    due_at: Option<Instant>,
+}
+
+impl Departures {
+    /// Judges every voter anew. `timeout` is the value of `--replace-failed`.
+    pub(super) fn assess(
+        &self,
+        policy: &Policy<'_>,
+        hosts: &VoterHosts,
+        listing: Listing<'_>,
+        timeout: Option<Duration>,
+        now: Instant,
+    ) -> Self {
+        let mut next = Self::default();
+
+        for &voter in &policy.list.voters {
+            if let Some(departure) = proof_of_departure(voter, policy, hosts) {
+                next.gone.insert(voter, departure);
+                continue;
+            }
+
+            // Without a majority, this agent may be the one that is cut off.
+            let is_down = !policy.is_live(&voter) && policy.has_live_majority();
+            if !is_down || may_be_listed(voter, policy.membership, listing) {
+                continue;
+            }
+
+            // A failed lookup neither starts nor completes the wait.
+            let since = match self.unlisted_since.get(&voter) {
+                Some(since) => *since,
+                None if listing.is_complete => now,
+                None => continue,
+            };
+            next.unlisted_since.insert(voter, since);
+
+            let Some(due_at) = timeout.and_then(|timeout| since.checked_add(timeout)) else {
+                continue;
+            };
+            if now < due_at {
+                next.due_at = Some(next.due_at.map_or(due_at, |other| other.min(due_at)));
+            } else if listing.is_complete {
+                next.gone.insert(voter, Departure::Unlisted);
+            }
+        }
+        next
+    }
+
+    pub(super) fn poll_timeout(&self) -> Option<Instant> {
+        self.due_at
+    }
+}
+
+/// Shortens a text for a tag, such as an instance's name, which has over a hundred characters on Azure. Results are stored.
+pub fn digest(text: &str) -> String {
+    let mut prefix = [0; 8];
+    prefix.copy_from_slice(&Sha256::digest(text)[..8]);
+    format!("{:016x}", u64::from_be_bytes(prefix))
+}
+
+/// Returns true once every live voter knows that `leaver` is leaving permanently, or if it has no vote.
+pub fn is_retirement_known(leaver: NodeId, cluster: &Cluster, membership: &Membership) -> bool {
+    let mut voters = membership
+        .active()
+        .filter(|member| cluster.has_voter(member.id));
+    !cluster.has_voter(leaver) || voters.all(|voter| Notes::of(voter).gone.contains_key(&leaver))
+}
+
+/// Returns true if a live member has found that `instance` is terminated.
+pub(super) fn is_terminated(instance: &str, membership: &Membership) -> bool {
+    let wanted = digest(instance);
+    membership
+        .active()
+        .filter_map(|member| ReservedTag::Terminated.of(&member.tags))
+        .flat_map(|digests| digests.split(','))
+        .any(|confirmed| confirmed == wanted)
+}
+
+/// Returns the evidence that needs no waiting time.
+fn proof_of_departure(voter: NodeId, policy: &Policy<'_>, hosts: &VoterHosts) -> Option<Departure> {
+    let membership = policy.membership;
+    let member = membership.members.get(&voter);
+    if member.is_some_and(|member| Notes::of(member).is_retiring) {
+        return Some(Departure::Retired);
+    }
+    if policy.is_live(&voter) {
+        return None;
+    }
+
+    let instance = hosts.instance_of(&voter);
+    if instance.is_some_and(|instance| is_terminated(instance, membership)) {
+        return Some(Departure::Terminated);
+    }
+
+    // The voters keep this evidence for each other, through their restarts and after the cloud has dropped the instance.
+    policy
+        .live_voters()
+        .filter_map(|other| Notes::of(other).gone.remove(&voter))
+        .find(|departure| *departure != Departure::Unlisted)
+}
+
+/// Returns true if a seed at which no agent answers may be the host of `voter`.
+fn may_be_listed(voter: NodeId, membership: &Membership, listing: Listing<'_>) -> bool {
+    let answering: BTreeSet<_> = membership.active().map(|member| member.addr).collect();
+
+    match membership.members.get(&voter) {
+        Some(member) => {
+            listing.seeds.contains_key(&member.addr) && !answering.contains(&member.addr)
+        }
+        None => listing.seeds.keys().any(|seed| !answering.contains(seed)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn digest_is_the_beginning_of_sha_256() {
+        assert_eq!(digest("abc"), "ba7816bf8f01cfea");
+    }
+}

@@ -1,0 +1,128 @@
+//! Holds what the operator wants of this node, and derives the change that it proposes.
+
+use std::time::{Duration, Instant};
+
+use super::{notes::Notes, policy::Policy, schedule::Proposal};
+use crate::{
+    membership::{Member, MemberStatus},
+    node::NodeId,
+};
+
+/// An agent's part in the succession of voters.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Participation {
+    /// It only learns the list, because it cannot use its stored votes.
+    #[default]
+    Learner,
+    /// It only learns the list, because its driver reports the server's.
+    Driver,
+    /// It also votes while it is a voter, and takes the place of one that is permanently gone.
+    Voter,
+    /// It also takes the place of a voter that is stopping or has just failed, and hands its own vote over.
+    Successor,
+}
+
+/// An operator's request to make `successor` a voter.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SuccessionRequest {
+    pub successor: NodeId,
+    /// The voter to remove first, unless the list has a vacancy.
+    pub predecessor: Option<NodeId>,
+    /// The time after which no further ballot is started.
+    pub until: Instant,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Intent {
+    pub(crate) participation: Participation,
+    /// The value of `--replace-failed`; `None` for `never`.
+    pub(crate) replace_after: Option<Duration>,
+    pub(crate) request: Option<SuccessionRequest>,
+    /// True once this node offers its vote to the waiting hosts.
+    pub(crate) is_stopping: bool,
+    pub(crate) is_retiring: bool,
+    pub(crate) is_in_maintenance: bool,
+    /// True if the local server may not start because of its data, so that its host would make a useless voter.
+    pub(crate) is_held_back: bool,
+}
+
+impl Intent {
+    /// Returns true if `--replace-voters` is in effect.
+    pub(super) fn is_eager(&self) -> bool {
+        self.participation == Participation::Successor && !self.is_in_maintenance
+    }
+
+    /// Returns the change that `me` wants next. An operator's request comes before its own wish for a vote.
+    pub(super) fn proposal(
+        &self,
+        me: NodeId,
+        policy: &Policy<'_>,
+        now: Instant,
+    ) -> Option<Proposal> {
+        if policy.has_surplus() {
+            return self.removal_of_surplus(me, policy);
+        }
+        if let Some(request) = self.request
+            && now < request.until
+        {
+            return policy.next_step(request.successor, request.predecessor);
+        }
+        if self.is_in_maintenance || self.is_held_back || self.is_retiring {
+            return None;
+        }
+
+        if self.is_eager() {
+            let mut proposal = policy.next_step(me, None)?;
+            proposal.turn = turn_among(me, policy.ready_hosts(), policy);
+            return Some(proposal);
+        }
+
+        let mut proposal = if policy.has_vacancy() {
+            // An operator may have made the vacancy for another host.
+            let step = policy.next_step(me, None)?;
+            Proposal { turn: 1, ..step }
+        } else if self.replace_after.is_some() {
+            policy.next_step(me, Some(policy.gone_voter()?))?
+        } else {
+            return None;
+        };
+        proposal.turn += turn_among(me, policy.membership.active_servers(), policy);
+        Some(proposal)
+    }
+
+    fn removal_of_surplus(&self, me: NodeId, policy: &Policy<'_>) -> Option<Proposal> {
+        let mut staying = policy
+            .live_voters()
+            .filter(|voter| !policy.is_stopping(&voter.id));
+
+        // A waiting host steps in only if the voters do not.
+        let turn = match staying.position(|voter| voter.id == me) {
+            Some(0) => 0,
+            Some(_) => 1,
+            None if self.is_eager() => 2,
+            None => return None,
+        };
+        Some(Proposal {
+            voters: policy.without_surplus()?,
+            earliest: policy.started,
+            turn,
+        })
+    }
+}
+
+/// Returns the turn in which `me` asks for a vote: the best of the waiting `hosts` first, then its equals, then the rest.
+fn turn_among<'a>(me: NodeId, hosts: impl Iterator<Item = &'a Member>, policy: &Policy<'_>) -> u32 {
+    // A host without `--bootstrap-expect` may be a client. The end of one that is not listed yet is hard to prove.
+    let drawbacks = |host: &Member| (host.expect.is_none(), Notes::of(host).awaits_listing);
+
+    let best = hosts
+        .filter(|host| host.status == MemberStatus::Alive && !policy.list.voters.contains(&host.id))
+        .min_by_key(|host| (drawbacks(host), host.id));
+    let own = policy.membership.members.get(&me);
+
+    match best.zip(own) {
+        Some((best, _)) if best.id == me => 0,
+        Some((best, own)) if drawbacks(best) == drawbacks(own) => 1,
+        Some(_) | None => 2,
+    }
+}

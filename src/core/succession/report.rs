@@ -1,0 +1,78 @@
+//! Describes the list of voters for the status and the API.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use super::{
+    departures::is_terminated,
+    notes::{Departure, Notes, Obstacle},
+};
+use crate::{
+    bootstrap::Cluster,
+    membership::{Membership, ReservedTag},
+    mode::VoterSource,
+    node::NodeId,
+};
+
+/// Whose list of voters counts, and what is known about changes to it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct VoterListReport {
+    pub source: VoterSource,
+    /// The missing voters that will not return.
+    pub gone: BTreeMap<NodeId, Departure>,
+    /// The number of voters that the agents aim for. This and the following fields describe only the agents' own list.
+    pub target_size: usize,
+    /// True if the list was started anew after the loss of a majority.
+    pub is_restarted: bool,
+    /// This agent's `--replace-failed`; `None` for `never`.
+    pub replace_after: Option<Duration>,
+    /// The names of the voters that refuse to replace a missing one, because of `--replace-failed never`.
+    pub refused_by: Vec<String>,
+    /// What blocks a new list.
+    pub obstacle: Option<Obstacle>,
+    /// True if a server has reported data, which rules out a new list.
+    pub has_had_server: bool,
+    /// The names of the members that count a restarted list, which this agent cannot verify.
+    pub rivals: Vec<String>,
+    /// The instances of the missing voters, which gossip may have forgotten.
+    pub missing_instances: BTreeMap<NodeId, String>,
+}
+
+impl VoterListReport {
+    /// Adds what the live members announce about the missing voters of `cluster`.
+    pub(crate) fn add_announcements(&mut self, cluster: &Cluster, membership: &Membership) {
+        let mut missing = Vec::new();
+        for id in cluster.voters.iter().filter_map(|voter| voter.id) {
+            let member = membership.members.get(&id);
+            if member.is_some_and(|member| member.status.is_active()) {
+                continue;
+            }
+            missing.push(id);
+
+            let announced = member.and_then(|member| ReservedTag::Instance.of(&member.tags));
+            let instance = announced.or(self.missing_instances.get(&id).map(String::as_str));
+            if instance.is_some_and(|instance| is_terminated(instance, membership)) {
+                self.gone.insert(id, Departure::Terminated);
+            }
+        }
+        if missing.is_empty() {
+            return;
+        }
+
+        for member in membership.active_servers() {
+            let notes = Notes::of(member);
+            self.obstacle = self.obstacle.take().or(notes.obstacle);
+            if !cluster.has_voter(member.id) {
+                continue;
+            }
+
+            if notes.keeps_voters {
+                self.refused_by.push(member.name.to_string());
+            }
+            for (id, departure) in notes.gone {
+                if missing.contains(&id) {
+                    self.gone.entry(id).or_insert(departure);
+                }
+            }
+        }
+    }
+}

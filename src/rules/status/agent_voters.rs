@@ -1,0 +1,269 @@
+//! Advises on a list of voters that the agents keep themselves. It says nothing about a server's writes or data.
+
+use std::time::Duration;
+
+use chronik_core::{
+    bootstrap::{Cluster, Reason},
+    membership::ReservedTag,
+    problem_code::Code,
+    succession::{self, Obstacle},
+};
+
+use super::{
+    advice::{Advice, list, plural},
+    problem::Problem,
+    situation::{Phase, Situation},
+    voters::VoterState,
+};
+
+/// Returns true if `reason` matters only to a server that is about to start. Such a server gets it with its decision.
+pub fn concerns_only_servers(reason: &Reason) -> bool {
+    matches!(
+        reason,
+        Reason::ServerUnknown | Reason::FounderMoved { .. } | Reason::OthersLook
+    )
+}
+
+/// Returns true if any agent runs with `--replace-voters`.
+pub(super) fn replaces_quickly(situation: &Situation<'_>) -> bool {
+    let mut members = situation.facts.membership.members.values();
+    members.any(succession::replaces_voters)
+}
+
+/// Returns how the missing `voter` is replaced. Without a quorum, [`lost_quorum`] has the advice.
+pub(super) fn missing_voter_advice(
+    situation: &Situation<'_>,
+    cluster: &Cluster,
+    voter: &VoterState,
+) -> Option<Advice> {
+    if situation.phase != Phase::Quorate {
+        return None;
+    }
+
+    let facts = situation.facts;
+    let report = facts.voter_list;
+    let waiting: Vec<_> = succession::waiting_hosts(cluster, facts.membership).collect();
+    let is_gone = facts.departure_of(voter.id).is_some();
+    let command = format!("`chronik-agent voters replace {}`", voter.name);
+    let by_hand = if waiting.is_empty() {
+        format!("start a new host and run {command}")
+    } else {
+        format!("run {command}")
+    };
+
+    let text = if waiting.iter().any(|host| succession::replaces_voters(host)) {
+        "a waiting host takes its place within seconds, unless maintenance mode is on or a voter \
+         runs a release before 0.6.0"
+            .to_owned()
+    } else if replaces_quickly(situation) && !is_gone {
+        format!(
+            "start a new host like the others, which takes its place, or bring back {}",
+            voter.name
+        )
+    } else if replaces_quickly(situation) {
+        "start a new host like the others, which takes its place".to_owned()
+    } else if let Some(timeout) = report.replace_after
+        && report.refused_by.is_empty()
+    {
+        if !is_gone {
+            format!(
+                "if it is permanently gone, {by_hand}; a waiting host takes its place by itself \
+                 once its instance is terminated, or once no provider has listed it for {}",
+                describe_timeout(timeout)
+            )
+        } else if waiting.is_empty() {
+            "start a new host like the others, which takes its place".to_owned()
+        } else {
+            format!(
+                "a waiting host takes its place within seconds; if it does not, as in maintenance \
+                 mode or with a release before 0.8.0, {by_hand}"
+            )
+        }
+    } else {
+        let hosts = if report.refused_by.is_empty() {
+            situation.own_name.clone()
+        } else {
+            list(&report.refused_by)
+        };
+        format!("to replace it, {by_hand}, because --replace-failed is never on {hosts}")
+    };
+    Some(Advice::Text(text))
+}
+
+fn describe_timeout(timeout: Duration) -> String {
+    let seconds = usize::try_from(timeout.as_secs()).unwrap_or(usize::MAX);
+    if seconds.is_multiple_of(60) {
+        plural(seconds / 60, "minute")
+    } else {
+        plural(seconds, "second")
+    }
+}
+
+/// Returns the problems and notes about the list itself.
+pub(super) fn list_problems(situation: &Situation<'_>) -> Vec<Problem> {
+    if situation.facts.cluster_of_agents().is_none() {
+        return Vec::new();
+    }
+    let report = situation.facts.voter_list;
+    let mut problems = Vec::from_iter(unlisted_hosts(situation));
+
+    if report.is_restarted {
+        let message = "the agents have started a new list of voters after the loss of a majority";
+        let fix = "if a server runs on these hosts, check its own quorum and data, which the new \
+                   list does not restore";
+        problems.push(Problem::note(Code::VoterListRestarted, None, message).with_fix(fix));
+    }
+    if !report.rivals.is_empty() {
+        let message = format!(
+            "another list of voters counts on {}, so there may be two quorums",
+            list(&report.rivals)
+        );
+        let fix = "if those hosts belong to this cluster, make --retry-join list them, or give \
+                   all agents a gossip key; otherwise stop them";
+        problems.push(Problem::new(Code::VoterListConflict, None, message).with_fix(fix));
+    }
+    problems
+}
+
+/// Returns a problem if the list is shorter than it should be.
+pub(super) fn vacancy(situation: &Situation<'_>) -> Option<Problem> {
+    let facts = situation.facts;
+    let cluster = facts.cluster_of_agents()?;
+    let target = facts.voter_list.target_size;
+    if cluster.voters.len() >= target {
+        return None;
+    }
+
+    let message = format!(
+        "the cluster has {} of its {target} voters",
+        cluster.voters.len()
+    );
+    let fix = match succession::waiting_hosts(cluster, facts.membership).next() {
+        Some(host) => format!(
+            "if this persists, run `chronik-agent voters add {}`",
+            host.name
+        ),
+        None => "start a new host like the others, or lower --bootstrap-expect on every voter"
+            .to_owned(),
+    };
+    Some(Problem::new(Code::BelowTarget, None, message).with_fix(fix))
+}
+
+/// Returns a note if some hosts could start a new list of voters without asking others that may hold a vote.
+fn unlisted_hosts(situation: &Situation<'_>) -> Option<Problem> {
+    let unlisted = succession::unlisted_hosts(situation.facts.membership);
+    if unlisted.is_empty() {
+        return None;
+    }
+
+    let names = Vec::from_iter(unlisted.iter().map(|host| host.name.as_str())).join(", ");
+    let message = format!(
+        "the platform does not list {names}: the agents cannot replace a lost majority, and \
+         during a partition, both sides could have a quorum"
+    );
+    let fix = "unless they have only just started, give them the tags or labels and the \
+               --retry-join of the other hosts";
+    Some(Problem::note(Code::HostUnlisted, None, message).with_fix(fix))
+}
+
+pub(super) fn lost_quorum(situation: &Situation<'_>, cluster: &Cluster) -> Problem {
+    let membership = situation.facts.membership;
+    let size = situation.facts.voter_list.target_size;
+    let hosts: Vec<_> = membership.active_servers().collect();
+    let missing = situation.unseen_but_existing();
+
+    let mut steps = Vec::new();
+    if hosts.len() < size {
+        steps.push(format!("start new hosts until there are {size}"));
+    }
+    if !hosts.iter().all(|host| succession::replaces_voters(host)) {
+        steps.push("run every agent with this release and --replace-voters".to_owned());
+    }
+    steps.extend(renewal_advice(situation));
+    if !missing.is_empty() {
+        steps.push(format!(
+            "check the network, and start the agent on any of {} that still exists",
+            list(&missing)
+        ));
+    }
+
+    Problem::new(Code::QuorumLost, None, "most voters are out of reach")
+        .with(steps.into_iter().map(Advice::Text))
+        .with(override_advice(situation, cluster))
+}
+
+/// Returns what blocks a new list of voters, if the agents could start one at all.
+pub(super) fn renewal_advice(situation: &Situation<'_>) -> Option<String> {
+    let facts = situation.facts;
+    if facts.cluster_of_agents().is_none() || !replaces_quickly(situation) {
+        return None;
+    }
+
+    let mut hosts = facts.membership.active_servers();
+    let can_list_hosts = hosts.any(|host| ReservedTag::Scope.of(&host.tags).is_some());
+    let reason = if facts.voter_list.has_had_server {
+        "a server has reported data".to_owned()
+    } else if !can_list_hosts {
+        "their providers cannot confirm that a host is gone".to_owned()
+    } else if let Some(obstacle) = &facts.voter_list.obstacle {
+        describe_obstacle(situation, obstacle)
+    } else {
+        let text = "the agents choose new voters once the missing ones are terminated and every \
+                    listed host has a live agent, unless maintenance mode is on";
+        return Some(text.to_owned());
+    };
+    Some(format!(
+        "the agents cannot start a new list of voters, because {reason}"
+    ))
+}
+
+fn describe_obstacle(situation: &Situation<'_>, obstacle: &Obstacle) -> String {
+    match obstacle {
+        Obstacle::SilentHost(_) => {
+            format!("{obstacle}: start its agent, or terminate it if you do not need its disk")
+        }
+        Obstacle::UnlistedMember(id) => {
+            let member = situation.facts.membership.members.get(id);
+            let name = member.map_or_else(|| id.to_string(), |member| member.name.to_string());
+            format!(
+                "no provider lists the host of {name}: tag it like the others, or give it --role observer"
+            )
+        }
+        Obstacle::NoInventory => format!("{obstacle}: see `chronik-agent discovery`"),
+        Obstacle::NoConsent => {
+            format!("{obstacle}: each needs release 0.7.0 or later, and a writable --state-dir")
+        }
+        Obstacle::VotersMayReturn | Obstacle::HostsChanged => obstacle.to_string(),
+    }
+}
+
+/// Returns the command that makes the live hosts the voters of a new cluster, if there are enough of them.
+pub(super) fn override_advice(situation: &Situation<'_>, cluster: &Cluster) -> Option<Advice> {
+    let facts = situation.facts;
+    let mut hosts: Vec<_> = facts.membership.active_servers().collect();
+
+    // Gossip still lists a voter that has only just stopped answering.
+    for voter in situation.voters.iter().filter(|voter| !voter.is_in_contact) {
+        hosts.retain(|host| Some(host.id) != voter.id);
+    }
+
+    // An initial member refuses an override if a program has read its decision. That protects a server which never
+    // reports, so such a member comes first, unless `--replace-voters` allows a new start.
+    hosts.sort_by_key(|host| cluster.has_founder(host.id));
+    if !replaces_quickly(situation) {
+        hosts.reverse();
+    }
+
+    let founders = hosts.get(..facts.voter_list.target_size)?;
+    let ids = Vec::from_iter(founders.iter().map(|host| host.id.to_string())).join(",");
+    let place = if facts.has_key() {
+        ""
+    } else {
+        " on each of these founders"
+    };
+    Some(Advice::Text(format!(
+        "only if this persists, and you have verified that they are permanently gone, run \
+         `chronik-agent bootstrap override --founders {ids}`{place}; any program that polls \
+         /v1/bootstrap is then told to create a new cluster"
+    )))
+}
