@@ -287,12 +287,10 @@ fn state_dir(flags: &ConfigBuilder, host: &Host) -> Result<PathBuf, ConfigError>
     })
 }
 
-fn retry_join(flags: &ConfigBuilder) -> Result<Vec<Spec>, ConfigError> {
+fn retry_join(flags: &ParsedFlags) -> Result<Vec<Spec>, ConfigError> {
     let mut specs = flags.retry_join.clone();
-    if !flags.join.is_empty() {
-        let listed = Spec::of_addrs(&flags.join);
-        specs.push(listed.map_err(|error| ConfigError::Together(format!("--join: {error}")))?);
-    }
+    let listed = flags.join_spec();
+    specs.extend(listed.map_err(|error| ConfigError::Together(format!("--join: {error}")))?);
     Ok(specs)
 }
 
@@ -680,6 +678,20 @@ mod tests {
     }
 
     #[test]
+    fn join_flag_takes_host_names_beside_addresses() {
+        let flags = [
+            ("join", "node2:9"),
+            ("join", "[::1]:9"),
+            ("join", "tcp://node3/"),
+        ];
+
+        let specs = config_from_flags(flags).unwrap().seed_specs();
+
+        assert_eq!(specs, ["provider=static addrs=[::1]:9,node2:9,node3:7946"]);
+        assert!(config_from_flags([("join", "node2"), ("bootstrap-expect", "1")]).is_err());
+    }
+
+    #[test]
     fn join_flag_adds_a_static_provider() {
         let flags = [
             ("retry-join", "10.0.0.9"),
@@ -736,9 +748,9 @@ mod tests {
             ),
             (
                 "join",
-                "db1",
-                "--join \"db1\" is not an IP address; write 10.0.0.1 or 10.0.0.1:7946; for a name use --retry-join, \
-                 which also takes provider specs",
+                "10.0.0.256",
+                "--join \"10.0.0.256\" is not an IP address or a host name; write 10.0.0.1 or node1:7946; for \
+                 discovery use --retry-join, which also takes provider specs",
             ),
             (
                 "http-allow-host",

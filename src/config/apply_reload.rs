@@ -68,6 +68,7 @@ fn merge_reloadable(current: &ParsedFlags, next: &ParsedFlags) -> ParsedFlags {
     let mut merged = current.clone();
     merged.retry_join.clone_from(&next.retry_join);
     merged.join.clone_from(&next.join);
+    merged.extra.join_names.clone_from(&next.extra.join_names);
     merged.tags.clone_from(&next.tags);
     merged.http_allow_hosts.clone_from(&next.http_allow_hosts);
     merged.http_token_file.clone_from(&next.http_token_file);

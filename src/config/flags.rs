@@ -18,7 +18,7 @@ use super::{
         FlagArity,
         FlagValueSeparator::{Comma, InVariable},
     },
-    parse_value,
+    parse_value::{self, SeedAddr},
     parsed_settings::ParsedFlags,
 };
 use crate::{notice::EventKind, servers::Kind};
@@ -41,10 +41,10 @@ pub const FLAGS: &[Flag] = &[
     Flag {
         name: "join",
         arity: FlagArity::Many("ADDR", Comma),
-        help: "Addresses of other agents, comma-separated: short for a static --retry-join. Repeatable",
+        help: "Addresses or host names of other agents, comma-separated: short for a static --retry-join. Repeatable",
         default: None,
-        set: |flags, given| given.store_many(&mut flags.join, parse_value::seed_addr),
-        show: |flags| to_strings(&flags.join),
+        set: set_join,
+        show: ParsedFlags::join_values,
     },
     Flag {
         name: "bootstrap-expect",
@@ -690,6 +690,20 @@ pub(super) fn find_flag(name: &str) -> Option<&'static Flag> {
 
 fn to_strings<T: ToString>(values: impl IntoIterator<Item = T>) -> Vec<String> {
     values.into_iter().map(|value| value.to_string()).collect()
+}
+
+fn set_join(flags: &mut ParsedFlags, given: &RawFlagValues) -> Result<(), ConfigError> {
+    let seeds = given.parse_all(parse_value::seed_addr)?;
+
+    flags.join.clear();
+    flags.extra.join_names.clear();
+    for seed in seeds {
+        match seed {
+            SeedAddr::Ip(addr) => flags.join.push(addr),
+            SeedAddr::Name(name) => flags.extra.join_names.push(name),
+        }
+    }
+    Ok(())
 }
 
 /// Parses the `--retry-join` specs. An error gives a spec's position instead of its text, which may contain secrets.

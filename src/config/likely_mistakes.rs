@@ -53,7 +53,7 @@ pub(super) fn find(given: &Options, flags: &ParsedFlags) -> Vec<String> {
         warnings.extend(spec_warnings("retry-join", spec, gossip_port));
     }
     // This treats the `--join` addresses as a static provider. Invalid ones are an error that `Config` reports.
-    if let Ok(spec) = Spec::of_addrs(&flags.join) {
+    if let Ok(Some(spec)) = flags.join_spec() {
         warnings.extend(spec_warnings("join", &spec, gossip_port));
     }
     warnings

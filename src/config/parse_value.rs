@@ -13,7 +13,7 @@ use chronik_core::{
     node::{InvalidName, TagKey, check_endpoint, check_tag_value},
     string_enum::StringEnum,
 };
-use chronik_providers::{Host, expand_path, nearest, parse_port, text::unquoted};
+use chronik_providers::{Address, Host, expand_path, nearest, parse_port, text::unquoted};
 use ipnet::IpNet;
 use tracing::Level;
 use tracing_subscriber::filter::Targets;
@@ -425,18 +425,33 @@ pub(super) fn parse_bool(text: &str) -> Result<bool, String> {
     }
 }
 
-/// Parses the IP address of another agent. Host names are not accepted, because they may later resolve to a different
-/// address.
-pub(super) fn seed_addr(text: &str) -> Result<SocketAddr, String> {
-    gossip_addr(text).ok_or_else(|| {
-        if let Some(port) = bad_port(text) {
-            return invalid_port(port);
-        }
+/// Parses the IP address or host name of another agent.
+pub(super) fn seed_addr(text: &str) -> Result<SeedAddr, String> {
+    if let Some(addr) = gossip_addr(text) {
+        return Ok(SeedAddr::Ip(addr));
+    }
+    if let Some(port) = bad_port(text) {
+        return Err(invalid_port(port));
+    }
 
-        "is not an IP address; write 10.0.0.1 or 10.0.0.1:7946; \
-         for a name use --retry-join, which also takes provider specs"
-            .to_owned()
-    })
+    if let Ok(Address { host, port }) = authority(text).parse()
+        && let Host::Name(name) = host
+    {
+        let port = port.map_or(DEFAULT_GOSSIP_PORT, NonZeroU16::get);
+        return Ok(SeedAddr::Name(format!("{name}:{port}")));
+    }
+
+    let problem = "is not an IP address or a host name; write 10.0.0.1 or node1:7946; \
+                   for discovery use --retry-join, which also takes provider specs";
+    Err(problem.to_owned())
+}
+
+/// A value of `--join`.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum SeedAddr {
+    Ip(SocketAddr),
+    /// `NAME:PORT`.
+    Name(String),
 }
 
 pub(super) fn file_name(text: &str) -> Result<PathBuf, String> {
@@ -527,7 +542,7 @@ mod tests {
         assert_eq!(seed_addr("10.0.0.1:0"), Err(invalid_port("0")));
 
         // Here the address itself is wrong.
-        for text in ["db1:7946", "10.0.0.256:7946", "fd00::1:zz", "10.0.0.1:1:2"] {
+        for text in ["db!:7946", "10.0.0.256:7946", "fd00::1:zz", "10.0.0.1:1:2"] {
             let error = seed_addr(text).unwrap_err();
             assert!(error.starts_with("is not an IP address"), "{text}: {error}");
         }

@@ -13,7 +13,7 @@ use chronik_core::{
     bootstrap::{ClusterId, NamedFounders, SeedGate},
     node::{ClusterName, NodeName, Role, Tags},
 };
-use chronik_providers::Spec;
+use chronik_providers::{Spec, SpecError};
 use tracing_subscriber::filter::Targets;
 
 use super::{
@@ -168,8 +168,16 @@ pub(crate) struct ParsedFlags {
     pub(crate) metrics: Option<SocketAddr>,
     /// `--dns`: the address at which the usable servers are served over DNS.
     pub(crate) dns: Option<SocketAddr>,
+    pub(super) extra: ExtraValues,
+}
+
+/// The values of repeatable flags that do not fit their fields in [`ConfigBuilder`].
+#[derive(Debug, Clone, Default)]
+pub(super) struct ExtraValues {
+    /// The host names in `--join`, as `NAME:PORT`.
+    pub(super) join_names: Vec<String>,
     /// The values of `--on` that [`ConfigBuilder::reactions`] cannot hold.
-    other_hooks: Vec<AnyEventHook>,
+    hooks: Vec<AnyEventHook>,
 }
 
 /// How the agent maintains its own entry in the member list, and checks the others.
@@ -232,6 +240,23 @@ impl Default for BackupSettings {
 }
 
 impl ParsedFlags {
+    /// Returns all values of `--join`.
+    pub(super) fn join_values(&self) -> Vec<String> {
+        let addrs = self.join.iter().map(ToString::to_string);
+        addrs.chain(self.extra.join_names.iter().cloned()).collect()
+    }
+
+    /// Returns the static provider for which `--join` is short, if that flag is set.
+    pub(super) fn join_spec(&self) -> Result<Option<Spec>, SpecError> {
+        if !self.extra.join_names.is_empty() {
+            return Spec::parse(&self.join_values().join(",")).map(Some);
+        }
+        if self.join.is_empty() {
+            return Ok(None);
+        }
+        Spec::of_addrs(&self.join).map(Some)
+    }
+
     /// Returns true if the agent can back up its server.
     pub(crate) fn has_snapshots(&self) -> bool {
         self.server
@@ -279,13 +304,13 @@ impl ParsedFlags {
         self.reactions
             .iter()
             .map(AnyEventHook::of)
-            .chain(self.other_hooks.iter().cloned())
+            .chain(self.extra.hooks.iter().cloned())
             .collect()
     }
 
     pub(super) fn set_hooks(&mut self, hooks: Vec<AnyEventHook>) {
         self.reactions = hooks.iter().filter_map(AnyEventHook::to_public).collect();
-        self.other_hooks = hooks
+        self.extra.hooks = hooks
             .into_iter()
             .filter(|hook| hook.to_public().is_none())
             .collect();

@@ -86,9 +86,9 @@ fn check_role(flags: &ConfigBuilder) -> Result<(), ConfigError> {
 
 /// Rejects `--bootstrap-expect 1` together with `--join` or `--retry-join`, unless the agent may only join. Such an
 /// agent would immediately bootstrap a cluster of its own, without waiting for the listed agents.
-fn check_single_server(flags: &ConfigBuilder) -> Result<(), ConfigError> {
+fn check_single_server(flags: &ParsedFlags) -> Result<(), ConfigError> {
     let only_joins = flags.join_only || flags.cluster_id.is_some();
-    let has_seeds = !flags.retry_join.is_empty() || !flags.join.is_empty();
+    let has_seeds = !flags.retry_join.is_empty() || !flags.join_values().is_empty();
     if flags.bootstrap_expect == Some(NonZeroU16::MIN) && has_seeds && !only_joins {
         return conflict_error(
             "--bootstrap-expect 1 bootstraps a single-node cluster immediately, but --join or \

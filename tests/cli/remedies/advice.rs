@@ -172,14 +172,10 @@ fn advice_table() -> Vec<(&'static str, AdviceCoverage)> {
             ),
         ),
         (
-            "; for a name use --retry-join",
+            "; for discovery use --retry-join",
             Flags(
-                "--join db1",
-                &[
-                    "--join 10.0.0.1",
-                    "--join 10.0.0.1:7946",
-                    "--retry-join db1",
-                ],
+                "--join 10.0.0.256",
+                &["--join 10.0.0.1", "--join node1:7946", "--retry-join db1"],
             ),
         ),
         (
