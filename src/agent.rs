@@ -23,7 +23,6 @@ mod provider_updates;
 mod publish_snapshots;
 mod quarantine;
 mod reload;
-mod seed_listings;
 mod seed_polling;
 mod snapshot_diff;
 mod snapshot_schedule;
@@ -42,7 +41,7 @@ use std::{
 
 use chronik_core::{
     bootstrap::{BootstrapRecord, NodeRecord, Reason, SeedGate},
-    gossip::{self, Gossip, Peer, SeedListings, Settings},
+    gossip::{self, Gossip, Peer, Settings},
     machine::Machine,
     node::{Epoch, NodeId},
     signing::NodeKey,
@@ -91,7 +90,7 @@ use crate::{
         systemd::ServiceManager,
         watchdog,
     },
-    retry_join::ProviderPoller,
+    retry_join::{ProviderPoller, SeedUpdate},
     servers::{Driver, Recovery},
     snapshot::{AgentStartupInfo, Clock, Snapshot},
     storage::{
@@ -274,7 +273,7 @@ pub struct Agent {
     listeners: ClientListeners,
     streams: tokio::net::TcpListener,
     requests: mpsc::Sender<transport::Request>,
-    updates: mpsc::Sender<crate::retry_join::Update>,
+    updates: mpsc::Sender<SeedUpdate>,
     changed_keys: mpsc::Receiver<KeyChange>,
     handle: Handle,
     clearance: Clearance,
@@ -401,7 +400,7 @@ impl Agent {
         // Before its first input, the machine learns that no provider has answered, whether its state is unsaved or
         // unusable, and the stored history of membership changes. It also gets back a stored `voters recover` request,
         // if this kind of server recovers at its next start.
-        prepare_machine(&mut machine, &config, &about, on_disk);
+        prepare_machine(&mut machine, &config, &about, &pollers, on_disk);
         restore_recovery(&mut machine, &state, driver, started);
 
         // Connect the other tasks to the event loop.
@@ -444,13 +443,12 @@ impl Agent {
             is_quarantined,
         );
 
-        let provider_reports = pollers.iter().map(ProviderPoller::report).collect();
         // The publisher makes the first snapshot. The handle reads the snapshots, sends commands to the event loop, and
         // carries the operator's state.
         let (publisher, snapshots) = Publisher::new(
             &machine,
             about.clone(),
-            provider_reports,
+            &pollers,
             loop_hooks,
             remembered.into_values().collect(),
         );
@@ -752,13 +750,6 @@ fn start_gossip(
 
     let mut gossip = Gossip::new(settings, now)?;
     gossip.remember(remembered, has_providers, now);
-    gossip.set_seed_listings(
-        SeedListings {
-            finds_all_hosts: has_providers,
-            ..SeedListings::default()
-        },
-        now,
-    );
     Ok(gossip)
 }
 
@@ -767,16 +758,15 @@ fn prepare_machine(
     machine: &mut Machine,
     config: &Config,
     about: &AgentStartupInfo,
+    pollers: &[ProviderPoller],
     on_disk: StateOnDisk,
 ) {
     let now = about.started.instant;
     // The change indexes differ from those of earlier runs, so a long poll from before a restart returns at once.
     machine.offset_indexes(about.index_base());
 
-    // No provider has been polled yet, so every configured one is still unheard and in its first poll.
-    let has_providers = !config.retry_join.is_empty();
-    machine.note_unheard_providers(has_providers);
-    machine.note_first_poll_running(has_providers);
+    let providers: Vec<_> = pollers.iter().map(ProviderPoller::seeds).collect();
+    machine.set_providers(&providers, now);
 
     let is_dual_stack = about.bound.ip() == IpAddr::V6(Ipv6Addr::UNSPECIFIED);
     if config.seed_gate == SeedGate::Strict && is_dual_stack {

@@ -15,15 +15,6 @@ use crate::{
     net::advertise::{AdvertiseError, Advertised},
 };
 
-impl crate::snapshot::ProviderReport {
-    /// Providers mark a partial list with a warning, because the released `Seeds` cannot gain a field.
-    pub(crate) fn is_partial(warnings: &[String]) -> bool {
-        warnings
-            .iter()
-            .any(|warning| warning.starts_with(chronik_providers::Seeds::PARTIAL))
-    }
-}
-
 pub(crate) mod agent {
     pub use crate::agent::AgentExit as Ended;
 }

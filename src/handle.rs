@@ -210,6 +210,8 @@ pub(crate) struct LoopChannels {
     /// True if the agent has DNS or a handler, or has been asked for the servers or the event stream.
     pub(crate) has_clients: watch::Sender<bool>,
     pub(crate) user_events: user_event_link::UserEventLink,
+    /// What the polls of each provider have shown, in the configured order.
+    pub(crate) seeds: watch::Sender<Vec<Arc<chronik_core::discovery::ProviderSeeds>>>,
     /// When gossip last asked for current seeds, because an unknown node answered at one.
     pub(crate) seed_poll_requested: watch::Sender<Option<Instant>>,
     /// This run's start timestamp, once a peer has refused it as too far in the future.

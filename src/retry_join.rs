@@ -1,17 +1,23 @@
-//! Polls the seed providers for as long as the agent runs. The core's `PollSchedule` decides when.
+//! Polls the seed providers for as long as the agent runs. The core's `PollSchedule` decides when, and its
+//! `ProviderSeeds` what a result means.
 
 use std::{
     collections::BTreeMap,
     net::SocketAddr,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use chronik_core::{
+    discovery::{Gap, Listing, PollResult, ProviderSeeds, ProviderTraits, RunningInstance},
     escape::shown,
     node::TagKey,
     poll_schedule::{Poll, PollIntervals, PollOutcome, PollSchedule, PollView},
 };
-use chronik_providers::{Cadence, Discover, DiscoverError, FailureKind, Seeds};
+use chronik_providers::{
+    Cadence, Discover, FailureKind, Seeds,
+    lookup::{Coverage, ListKind, Lookup, LookupError},
+};
 use tokio::{
     sync::mpsc,
     time::{sleep, sleep_until},
@@ -21,7 +27,7 @@ use crate::{
     handle::Handle,
     net::own_instance,
     os::clock::now,
-    snapshot::{ProviderReport, Snapshot},
+    snapshot::{AgentStartupInfo, ProviderReport, Snapshot},
 };
 
 pub use crate::compat::retry_join::*;
@@ -38,11 +44,29 @@ pub struct Update {
     pub report: ProviderReport,
 }
 
+/// An [`Update`] together with the provider's seeds.
+#[derive(Debug)]
+pub(crate) struct SeedUpdate {
+    pub(crate) position: usize,
+    pub(crate) report: ProviderReport,
+    pub(crate) seeds: Arc<ProviderSeeds>,
+}
+
+impl From<SeedUpdate> for Update {
+    fn from(update: SeedUpdate) -> Self {
+        Self {
+            position: update.position,
+            report: update.report,
+        }
+    }
+}
+
 /// The poller for one seed provider.
 pub struct ProviderPoller {
     provider: Box<dyn Discover>,
     position: usize,
     report: ProviderReport,
+    seeds: Arc<ProviderSeeds>,
     schedule: PollSchedule,
     /// How the last poll failed; `None` if it succeeded.
     last_failure: Option<FailureKind>,
@@ -65,6 +89,14 @@ impl ProviderPoller {
         provider: Box<dyn Discover>,
         seed: u64,
     ) -> Self {
+        let kind = provider.list_kind();
+        let traits = ProviderTraits {
+            is_fixed: kind == ListKind::Fixed,
+            finds_all_hosts: matches!(kind, ListKind::Generated | ListKind::Instances),
+            is_rationed: provider.cadence().rationed,
+        };
+        let seeds = Arc::new(ProviderSeeds::new(name, spec.clone(), traits));
+
         let schedule = PollSchedule::new(&spec, seed);
         let report = ProviderReport {
             provider: name,
@@ -83,6 +115,7 @@ impl ProviderPoller {
             provider,
             position,
             report,
+            seeds,
             schedule,
             last_failure: None,
         }
@@ -90,10 +123,17 @@ impl ProviderPoller {
 
     /// Carries this provider's status over a configuration reload, by copying the entry with the same spec from the
     /// earlier `reports`. The seeds that it found before then stay in use until it responds again.
-    pub(crate) fn restore_report(&mut self, reports: &[ProviderReport]) {
+    pub(crate) fn restore(&mut self, reports: &[ProviderReport], seeds: &[Arc<ProviderSeeds>]) {
         if let Some(known) = reports.iter().find(|known| known.spec == self.report.spec) {
             self.report = known.clone();
         }
+        if let Some(known) = seeds.iter().find(|known| known.spec() == self.report.spec) {
+            Arc::make_mut(&mut self.seeds).restore(known);
+        }
+    }
+
+    pub(crate) fn seeds(&self) -> Arc<ProviderSeeds> {
+        self.seeds.clone()
     }
 
     /// Returns the provider's current status.
@@ -102,15 +142,25 @@ impl ProviderPoller {
     }
 
     /// Polls the provider in a loop and sends each result to the event loop, until the agent stops.
-    pub async fn run(mut self, handle: Handle, updates: mpsc::Sender<Update>) {
+    pub async fn run(self, handle: Handle, updates: mpsc::Sender<Update>) {
+        self.run_with(handle, updates).await;
+    }
+
+    /// Like [`Self::run`], for either kind of update.
+    pub(crate) async fn run_with(
+        mut self,
+        handle: Handle,
+        updates: mpsc::Sender<impl From<SeedUpdate>>,
+    ) {
+        let about = handle.snapshot().about.clone();
         loop {
             let began = now();
             let answer = if self.schedule.is_settled() {
                 self.provider.refresh().await
             } else {
-                self.provider.discover().await
+                self.provider.look_up_seeds().await
             };
-            self.record_poll(answer, began, now());
+            self.record_poll(answer, &about, began, now());
             self.copy_own_tags(&handle);
 
             if self.wait_for_next_poll(&handle, &updates).await.is_none() {
@@ -155,7 +205,7 @@ impl ProviderPoller {
     async fn wait_for_next_poll(
         &mut self,
         handle: &Handle,
-        updates: &mpsc::Sender<Update>,
+        updates: &mpsc::Sender<impl From<SeedUpdate>>,
     ) -> Option<()> {
         let mut snapshots = handle.subscribe();
         let mut requests = handle.channels.seed_poll_requested.subscribe();
@@ -170,11 +220,12 @@ impl ProviderPoller {
             let next = self.schedule.next_poll()?;
             if self.report.next != Some(next) {
                 self.report.next = Some(next);
-                let update = Update {
+                let update = SeedUpdate {
                     position: self.position,
                     report: self.report(),
+                    seeds: self.seeds(),
                 };
-                updates.send(update).await.ok()?;
+                updates.send(update.into()).await.ok()?;
             }
 
             tokio::select! {
@@ -192,11 +243,13 @@ impl ProviderPoller {
 
     /// Passes the cluster's state to the schedule, and the time at which gossip last asked for a poll.
     fn update_schedule(&mut self, snapshot: &Snapshot, requested_at: Option<Instant>) {
+        let cluster = snapshot.founding.cluster.as_ref();
         let view = PollView {
             me: snapshot.about.id,
             membership: &snapshot.membership,
             quorum: &snapshot.quorum,
-            has_cluster: snapshot.founding.cluster.is_some(),
+            has_cluster: cluster.is_some(),
+            is_voter: cluster.is_some_and(|cluster| cluster.has_voter(snapshot.about.id)),
             seeds: &self.report.addrs,
         };
         self.schedule.handle_view(&view, now());
@@ -209,7 +262,8 @@ impl ProviderPoller {
     /// Records the result of a poll. A failed or partial poll keeps the earlier seeds.
     fn record_poll(
         &mut self,
-        answer: Result<Seeds, DiscoverError>,
+        answer: Result<Lookup, LookupError>,
+        about: &AgentStartupInfo,
         began: Instant,
         ended: Instant,
     ) {
@@ -218,8 +272,9 @@ impl ProviderPoller {
         // This makes `wait_for_next_poll` send the new report.
         self.report.next = None;
 
+        Arc::make_mut(&mut self.seeds).handle_poll(poll_result(&answer, about), began);
         let outcome = match answer {
-            Ok(seeds) => self.record_seeds(seeds, ended),
+            Ok(lookup) => self.record_seeds(lookup.seeds, ended),
             Err(error) => self.record_failure(error),
         };
 
@@ -236,23 +291,28 @@ impl ProviderPoller {
         self.schedule.handle_poll(Poll {
             intervals,
             outcome,
+            is_unlisted: self.is_unlisted(about.advertised),
             began,
             ended,
         });
     }
 
+    /// Returns true if the provider lists instances, but not this host.
+    fn is_unlisted(&self, advertised: SocketAddr) -> bool {
+        self.provider.list_kind() == ListKind::Instances
+            && !self.report.addrs.contains(&advertised)
+            && own_instance::find(&self.report.instances, advertised).is_none()
+    }
+
     /// Stores and logs the result of a successful poll, and clears the failures.
-    fn record_seeds(&mut self, mut seeds: Seeds, now: Instant) -> PollOutcome {
-        // An outage hides some of the provider's addresses, so the earlier ones are kept too.
-        if ProviderReport::is_partial(&seeds.warnings) {
-            seeds.extend(self.report.addrs.iter().copied());
-        }
+    fn record_seeds(&mut self, seeds: Seeds, now: Instant) -> PollOutcome {
         let Seeds {
-            addrs,
             valid_for,
             warnings,
             instances,
+            ..
         } = seeds;
+        let addrs: Vec<_> = self.seeds.addrs().collect();
         self.log_seeds(&addrs, &warnings);
 
         self.report.addrs = addrs;
@@ -265,7 +325,7 @@ impl ProviderPoller {
         PollOutcome::Listed { valid_for }
     }
 
-    fn record_failure(&mut self, error: DiscoverError) -> PollOutcome {
+    fn record_failure(&mut self, error: LookupError) -> PollOutcome {
         self.log_failure(&error);
         self.last_failure = Some(error.kind);
         self.report.failures = self.report.failures.saturating_add(1);
@@ -302,7 +362,7 @@ impl ProviderPoller {
     }
 
     /// Logs a kind of failure once, not at every poll. The message may differ each time, by a request id.
-    fn log_failure(&self, error: &DiscoverError) {
+    fn log_failure(&self, error: &LookupError) {
         let provider = self.report.provider;
         let spec = &self.report.spec;
         let message = &error.message;
@@ -310,12 +370,50 @@ impl ProviderPoller {
         if self.last_failure == Some(error.kind) {
             tracing::debug!(provider, spec, message, "the provider still fails");
         } else {
-            tracing::info!(
+            tracing::warn!(
                 provider,
                 spec,
                 error = message,
                 "the provider failed; the agent continues with the addresses it already knows"
             );
         }
+    }
+}
+
+/// Converts a provider's answer to the core's type.
+fn poll_result(answer: &Result<Lookup, LookupError>, about: &AgentStartupInfo) -> PollResult {
+    let lookup = match answer {
+        Ok(lookup) => lookup,
+        Err(error) if error.is_absence => return PollResult::Absent,
+        Err(_) => return PollResult::Failed,
+    };
+
+    let listing = listing(lookup, about);
+    match lookup.coverage {
+        Coverage::Complete => PollResult::Complete(listing),
+        Coverage::Unresolved => PollResult::Partial(listing, Gap::Unresolved),
+        Coverage::Outage => PollResult::Partial(listing, Gap::Outage),
+    }
+}
+
+fn listing(lookup: &Lookup, about: &AgentStartupInfo) -> Listing {
+    let instances = &lookup.seeds.instances;
+    let mut running = BTreeMap::new();
+    for (addr, instance) in instances {
+        if let Some(&launched) = lookup.launched.get(addr) {
+            let id = instance.id.clone();
+            running.insert(*addr, RunningInstance { id, launched });
+        }
+    }
+
+    // A host that the cloud does not list yet is hardly older than its agent.
+    let own = own_instance::find(instances, about.advertised)
+        .and_then(|own| running.values().find(|instance| instance.id == own.id));
+    let own_launch = own.map_or(about.started.wall, |own| own.launched);
+
+    Listing {
+        addrs: lookup.seeds.addrs.clone(),
+        running,
+        own_launch: Some(own_launch),
     }
 }

@@ -263,15 +263,6 @@ pub struct Discovery {
     pub providers: Vec<ProviderReport>,
 }
 
-impl Discovery {
-    /// Returns true if an outage hides some of a provider's addresses.
-    pub(crate) fn is_partial(&self) -> bool {
-        self.providers
-            .iter()
-            .any(|report| ProviderReport::is_partial(&report.warnings))
-    }
-}
-
 /// The status of one seed provider: its latest result, latest error and next poll.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProviderReport {

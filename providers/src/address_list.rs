@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::{
     address::{self, Address, AddressFault},
-    discover::Seeds,
+    lookup::{Lookup, LookupError},
     resolve_hosts::HostNameResolver,
     sanitize::one_line_excerpt,
     text,
@@ -47,15 +47,16 @@ pub(crate) async fn seeds(
     port: Option<NonZeroU16>,
     names: &HostNameResolver,
     redact: Redact<'_>,
-) -> Result<Seeds, String> {
+) -> Result<Lookup, LookupError> {
     let ParsedAddressList {
         mut addrs,
-        mut warnings,
+        warnings,
+        is_truncated,
         ..
     } = ParsedAddressList::read(document, redact)?;
     // Only a JSON list without entries gets here empty. It is valid, but `look_up` would fail for lack of addresses.
     if addrs.is_empty() {
-        return Ok(Seeds::default());
+        return Ok(Lookup::default());
     }
 
     if port.is_some() {
@@ -65,9 +66,14 @@ pub(crate) async fn seeds(
     }
 
     let found = names.look_up(&addrs).await;
-    let seeds = found.map_err(|fault| format!("lists no address that can be resolved: {fault}"))?;
-    warnings.extend(seeds.warnings);
-    Ok(Seeds { warnings, ..seeds })
+    let explain = |fault: &str| format!("lists no address that can be resolved: {fault}");
+    let mut lookup = found.map_err(|error| error.map_message(explain))?;
+
+    lookup.seeds.warnings.splice(..0, warnings);
+    if is_truncated {
+        lookup.mark_unresolved();
+    }
+    Ok(lookup)
 }
 
 /// The addresses parsed from a seed file or a command's output.

@@ -50,6 +50,7 @@ pub use self::{
 };
 use crate::{
     discover::{Cadence, Discover, DiscoverError, FailureKind, Presence, Seeds},
+    lookup::{ListKind, Lookup, LookupError, to_public},
     registration::{Registration, Source},
     spec::error::SpecError,
 };
@@ -201,7 +202,7 @@ impl Provider {
     }
 
     /// Lists the matching EC2 instances or ECS tasks as seeds. Opens a session first if there is no usable one.
-    async fn poll(&self, mut clusters: KnownClusters) -> Result<Seeds, AwsPollError> {
+    async fn poll(&self, mut clusters: KnownClusters) -> Result<Lookup, AwsPollError> {
         let Session {
             client,
             endpoint_info,
@@ -210,7 +211,7 @@ impl Provider {
         let port = self.port();
 
         let mut tags = self.spec.copy_tags.collector();
-        let seeds = match &client {
+        let lookup = match &client {
             Client::Ec2(client, filter) => {
                 instances::list(client, filter, port, &endpoint_info, &mut tags).await?
             }
@@ -229,7 +230,7 @@ impl Provider {
 
         self.ecs_clusters.send_replace(clusters);
         self.copied_tags.send_replace(tags.finish());
-        Ok(seeds)
+        Ok(lookup)
     }
 
     /// Returns true if a failed listing can be repeated zone by zone. A custom endpoint for EC2 alone says nothing about
@@ -246,7 +247,7 @@ impl Provider {
 
     /// Lists the matching instances among those that Auto Scaling knows, as a fallback when EC2 cannot list the region.
     /// Auto Scaling supplies the ids, so that EC2 can be asked about each zone separately.
-    async fn poll_by_zone(&self) -> Result<Seeds, AwsPollError> {
+    async fn poll_by_zone(&self) -> Result<Lookup, AwsPollError> {
         let Session {
             client: Client::Ec2(client, filter),
             endpoint_info,
@@ -254,7 +255,7 @@ impl Provider {
         } = self.session().await?
         else {
             // This is not reached, because `can_poll_by_zone` rules out ECS.
-            return Ok(Seeds::default());
+            return Ok(Lookup::default());
         };
 
         let auto_scaling =
@@ -266,7 +267,7 @@ impl Provider {
 
         let port = self.port();
         let mut tags = self.spec.copy_tags.collector();
-        let seeds = instances::list_by_zone(
+        let lookup = instances::list_by_zone(
             &client,
             &filter,
             port,
@@ -277,7 +278,7 @@ impl Provider {
         .await;
 
         self.copied_tags.send_replace(tags.finish());
-        Ok(seeds)
+        Ok(lookup)
     }
 
     /// Returns the state of each instance in `ids` that EC2 knows. ECS tasks are not looked up.
@@ -319,22 +320,26 @@ impl Provider {
 #[async_trait]
 impl Discover for Provider {
     async fn discover(&self) -> Result<Seeds, DiscoverError> {
+        to_public(NAME, self.look_up_seeds().await)
+    }
+
+    async fn look_up_seeds(&self) -> Result<Lookup, LookupError> {
         let poll = Box::pin(self.poll(KnownClusters::default()));
         let error = match self.run(poll).await {
-            Ok(seeds) => return Ok(seeds),
+            Ok(lookup) => return Ok(lookup),
             Err(error) => error,
         };
         // An outage is a server error with an AWS error code, or a request that the SDK timed out. A failure to connect
         // and the timeout of the whole poll do not count.
         if !error.is_outage || !self.can_poll_by_zone() {
-            return into_discover_result(Err(error));
+            return Err(error.into());
         }
 
         // While a zone is disrupted, EC2 may fail to list the region but still describe the instances in other zones.
         let result = match self.run(Box::pin(self.poll_by_zone())).await {
             // The fallback sees only some instances, so an empty result does not show that there are no seeds.
-            Ok(seeds) if seeds.addrs.is_empty() => Err(error),
-            Ok(seeds) => Ok(seeds),
+            Ok(lookup) if lookup.seeds.addrs.is_empty() => Err(error),
+            Ok(lookup) => Ok(lookup),
             Err(fallback_error) => {
                 let message = format!(
                     "{}; listing through Auto Scaling failed too: {}",
@@ -343,16 +348,20 @@ impl Discover for Provider {
                 Err(AwsPollError::new(error.kind, &message))
             }
         };
-        into_discover_result(result)
+        Ok(result?)
     }
 
-    async fn refresh(&self) -> Result<Seeds, DiscoverError> {
+    async fn refresh(&self) -> Result<Lookup, LookupError> {
         if self.spec.target.service() != Service::Ecs {
-            return self.discover().await;
+            return self.look_up_seeds().await;
         }
 
         let clusters = self.ecs_clusters.borrow().clone();
-        into_discover_result(self.run(Box::pin(self.poll(clusters))).await)
+        Ok(self.run(Box::pin(self.poll(clusters))).await?)
+    }
+
+    fn list_kind(&self) -> ListKind {
+        ListKind::Instances
     }
 
     fn cadence(&self) -> Cadence {
@@ -449,7 +458,16 @@ impl Discover for Provider {
             let mut no_tags = TagCollector::default();
             instances::list(&client, &filter, self.port(), &endpoint_info, &mut no_tags).await
         });
-        into_discover_result(self.run(request).await)
+        into_discover_result(self.run(request).await).map(|lookup| lookup.seeds)
+    }
+}
+
+impl From<AwsPollError> for LookupError {
+    fn from(error: AwsPollError) -> Self {
+        Self {
+            kind: error.kind,
+            ..error.message.into()
+        }
     }
 }
 

@@ -8,6 +8,8 @@ use std::{
 
 use async_trait::async_trait;
 
+use crate::lookup::{ListKind, Lookup, LookupError};
+
 /// A source of seed addresses that is polled repeatedly.
 #[async_trait]
 pub trait Discover: Send + Sync {
@@ -17,14 +19,28 @@ pub trait Discover: Send + Sync {
     /// Returns a one-line message that says what failed and how to fix it. It never contains a secret.
     async fn discover(&self) -> Result<Seeds, DiscoverError>;
 
+    /// Polls like [`Self::discover`], with a typed result.
+    ///
+    /// # Errors
+    /// As for [`Self::discover`].
+    #[doc(hidden)]
+    async fn look_up_seeds(&self) -> Result<Lookup, LookupError> {
+        Ok(Lookup::from_public(self.discover().await?))
+    }
+
     /// Polls for an agent that has already found its peers. It may look mainly where earlier polls found hosts,
     /// because an agent that starts elsewhere calls [`Self::discover`] and finds those.
     ///
     /// # Errors
     /// As for [`Self::discover`].
     #[doc(hidden)]
-    async fn refresh(&self) -> Result<Seeds, DiscoverError> {
-        self.discover().await
+    async fn refresh(&self) -> Result<Lookup, LookupError> {
+        self.look_up_seeds().await
+    }
+
+    #[doc(hidden)]
+    fn list_kind(&self) -> ListKind {
+        ListKind::Generated
     }
 
     /// Returns the intervals at which this source should be polled.

@@ -29,7 +29,8 @@ use self::{
 };
 use crate::{
     address::Address,
-    discover::{Cadence, Discover, DiscoverError, FailureKind, Seeds},
+    discover::{Cadence, Discover, DiscoverError, Seeds},
+    lookup::{ListKind, Lookup, LookupError, to_public},
     registration::{Registration, Source},
     sanitize::one_line,
     spec::error::SpecError,
@@ -77,7 +78,7 @@ struct Provider {
 
 impl Provider {
     /// Performs the DNS lookup. Re-reads `/etc/resolv.conf` each time, so that changes take effect.
-    async fn poll(&self) -> Result<DnsLookupResult, String> {
+    async fn poll(&self) -> Result<DnsLookupResult, LookupError> {
         let Some(resolver) = &self.records.resolver else {
             let conf = ResolvConf::read().await?;
             let servers = server_pool(conf.servers.clone(), conf.transport);
@@ -100,7 +101,7 @@ impl Provider {
         &self,
         servers: &NameServerPool,
         conf: Option<&ResolvConf>,
-    ) -> Result<DnsLookupResult, String> {
+    ) -> Result<DnsLookupResult, LookupError> {
         let DnsSourceSpec {
             query, search_mode, ..
         } = &self.records;
@@ -109,10 +110,16 @@ impl Provider {
             None => vec![query.name().clone()],
         };
 
-        let mut errors = Vec::new();
+        let mut errors: Vec<DnsLookupError> = Vec::new();
         for name in names {
             match look_up(&query.with_name(name), servers, self.default_port).await {
-                Ok(found) => return Ok(found),
+                Ok(mut found) => {
+                    // An earlier name whose lookup has failed may be the one that was meant.
+                    for error in errors.iter().filter(|error| !error.is_absence()) {
+                        found.record_problem(error);
+                    }
+                    return Ok(found);
+                }
                 Err(error) => errors.push(error),
             }
         }
@@ -121,9 +128,11 @@ impl Provider {
         // NXDOMAIN or NODATA, and may then get a hint that the search list was not tried.
         search_list::combine_errors(errors).map_err(|error| match (error, conf) {
             (DnsLookupError::NotFound(message), Some(conf)) => {
-                search_list::add_search_hint(message, query.name(), *search_mode, conf)
+                let message =
+                    search_list::add_search_hint(message, query.name(), *search_mode, conf);
+                DnsLookupError::NotFound(message).into()
             }
-            (error, _) => error.message().to_owned(),
+            (error, _) => error.into(),
         })
     }
 }
@@ -166,12 +175,8 @@ async fn look_up(
 }
 
 /// Converts the result of a DNS lookup into the result of a poll.
-fn into_discover_result(found: Result<DnsLookupResult, String>) -> Result<Seeds, DiscoverError> {
-    let found = found.map_err(|e| DiscoverError {
-        provider: NAME,
-        kind: FailureKind::Unavailable,
-        message: one_line(&e),
-    })?;
+fn into_lookup(found: Result<DnsLookupResult, LookupError>) -> Result<Lookup, LookupError> {
+    let found = found.map_err(|error| error.map_message(one_line))?;
 
     let mut seeds = Seeds {
         valid_for: found.min_ttl.map(|ttl| Duration::from_secs(ttl.into())),
@@ -183,13 +188,34 @@ fn into_discover_result(found: Result<DnsLookupResult, String>) -> Result<Seeds,
         ..Seeds::default()
     };
     seeds.extend(found.addrs.into_iter().map(|found| found.addr));
-    Ok(seeds)
+    Ok(Lookup {
+        coverage: found.coverage,
+        lacks_ipv6: found.lacks_ipv6,
+        ..Lookup::complete(seeds)
+    })
+}
+
+impl From<DnsLookupError> for LookupError {
+    fn from(error: DnsLookupError) -> Self {
+        Self {
+            is_absence: error.is_absence(),
+            ..error.message().to_owned().into()
+        }
+    }
 }
 
 #[async_trait]
 impl Discover for Provider {
     async fn discover(&self) -> Result<Seeds, DiscoverError> {
-        into_discover_result(self.poll().await)
+        to_public(NAME, self.look_up_seeds().await)
+    }
+
+    async fn look_up_seeds(&self) -> Result<Lookup, LookupError> {
+        into_lookup(self.poll().await)
+    }
+
+    fn list_kind(&self) -> ListKind {
+        ListKind::Manual
     }
 
     fn cadence(&self) -> Cadence {

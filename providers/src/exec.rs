@@ -7,7 +7,8 @@ use async_trait::async_trait;
 
 use crate::{
     address_list, command,
-    discover::{Cadence, Discover, DiscoverError, FailureKind, Seeds},
+    discover::{Cadence, Discover, DiscoverError, Seeds},
+    lookup::{Lookup, LookupError, to_public},
     redact::mask,
     registration::{Registration, Source},
     resolve_hosts::HostNameResolver,
@@ -74,7 +75,7 @@ struct Provider {
 }
 
 impl Provider {
-    async fn poll(&self) -> Result<Seeds, String> {
+    async fn poll(&self) -> Result<Lookup, LookupError> {
         let printed = command::run(
             &self.spec.command,
             COMMAND_TIMEOUT,
@@ -83,21 +84,19 @@ impl Provider {
         .await;
         let printed = printed.map_err(|fault| format!("the command {fault}"))?;
         let seeds = address_list::seeds(&printed, self.spec.port, &self.resolver, &mask).await;
-        seeds.map_err(|fault| format!("the command's output {fault}"))
+        seeds.map_err(|error| error.map_message(|fault| format!("the command's output {fault}")))
     }
 }
 
 #[async_trait]
 impl Discover for Provider {
     async fn discover(&self) -> Result<Seeds, DiscoverError> {
-        let seeds = self.poll().await;
+        to_public(NAME, self.look_up_seeds().await)
+    }
+
+    async fn look_up_seeds(&self) -> Result<Lookup, LookupError> {
         // Command-line tools may print their credentials when those are rejected.
-        let fail = |fault: String| DiscoverError {
-            provider: NAME,
-            kind: FailureKind::Unavailable,
-            message: mask(&fault),
-        };
-        seeds.map_err(fail)
+        self.poll().await.map_err(|error| error.map_message(mask))
     }
 
     fn cadence(&self) -> Cadence {

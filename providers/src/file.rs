@@ -13,8 +13,9 @@ use tokio::sync::Semaphore;
 
 use crate::{
     address_list,
-    discover::{Cadence, Discover, DiscoverError, FailureKind, Seeds},
+    discover::{Cadence, Discover, DiscoverError, Seeds},
     expand_path::expand_path,
+    lookup::{ListKind, Lookup, LookupError, to_public},
     registration::{Registration, Source},
     resolve_hosts::HostNameResolver,
     spec::{
@@ -89,14 +90,15 @@ struct Provider {
 impl Provider {
     /// Reads the file, and resolves the addresses in it. Only one read runs at a time, so that a hung disk blocks only
     /// one thread.
-    async fn poll(&self) -> Result<Seeds, String> {
+    async fn poll(&self) -> Result<Lookup, LookupError> {
         let path = self.spec.path.clone();
         let Ok(permit) = Arc::clone(&self.read_permit).try_acquire_owned() else {
-            return Err(format!(
+            let message = format!(
                 "{} is still being read by an earlier poll: is the disk that holds the file \
                  responding?",
                 path.display()
-            ));
+            );
+            return Err(message.into());
         };
 
         // The thread holds the permit, because it goes on if this poll is cancelled.
@@ -107,11 +109,11 @@ impl Provider {
         });
         let result = reader.await.map_err(|e| e.to_string())?;
 
-        let with_path = |problem: String| format!("{} {problem}", self.spec.path.display());
-        let document = result.map_err(with_path)?;
+        let with_path = |problem: &str| format!("{} {problem}", self.spec.path.display());
+        let document = result.map_err(|problem| with_path(&problem))?;
         let seeds =
             address_list::seeds(&document, self.spec.port, &self.resolver, &str::to_owned).await;
-        seeds.map_err(with_path)
+        seeds.map_err(|error| error.map_message(with_path))
     }
 }
 
@@ -126,12 +128,15 @@ fn read(path: &Path) -> Result<Vec<u8>, String> {
 #[async_trait]
 impl Discover for Provider {
     async fn discover(&self) -> Result<Seeds, DiscoverError> {
-        let kind = FailureKind::Unavailable;
-        self.poll().await.map_err(|message| DiscoverError {
-            provider: NAME,
-            kind,
-            message,
-        })
+        to_public(NAME, self.look_up_seeds().await)
+    }
+
+    async fn look_up_seeds(&self) -> Result<Lookup, LookupError> {
+        self.poll().await
+    }
+
+    fn list_kind(&self) -> ListKind {
+        ListKind::Manual
     }
 
     fn cadence(&self) -> Cadence {

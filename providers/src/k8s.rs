@@ -27,6 +27,7 @@ use self::{
 use crate::{
     discover::{Cadence, Discover, DiscoverError, Presence, Seeds},
     expand_path::expand_path,
+    lookup::ListKind,
     registration::{Registration, Source},
     spec::{
         error::SpecError,
@@ -136,6 +137,10 @@ impl Discover for Provider {
             .pods()
             .await?;
         Ok(seeds(&pods, self.spec.host_network, self.port))
+    }
+
+    fn list_kind(&self) -> ListKind {
+        ListKind::Instances
     }
 
     fn cadence(&self) -> Cadence {

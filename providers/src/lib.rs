@@ -30,6 +30,8 @@ mod file;
 pub mod fuzzing;
 #[cfg(feature = "k8s")]
 mod k8s;
+#[doc(hidden)]
+pub mod lookup;
 #[cfg(feature = "mdns")]
 mod mdns;
 #[cfg(feature = "exec")]

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use crate::{
     address::{Address, Host},
-    discover::Seeds,
+    lookup::{Coverage, Lookup, LookupError},
 };
 
 /// Maximum number of concurrent lookups. Each occupies one of the 512 threads in the runtime's blocking pool.
@@ -25,6 +25,15 @@ const SOFT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum time to wait for lookups. If a name server or firewall drops AAAA queries, the C library tries three times
 /// for five seconds each, and then still returns the IPv4 address.
 const HARD_TIMEOUT: Duration = Duration::from_secs(16);
+
+/// The descriptions of `EAI_NONAME` and `EAI_NODATA` in glibc and musl. The standard library does not expose the code.
+/// Any other text counts as a failure, which is the safe mistake.
+const ABSENCE_MESSAGES: [&str; 4] = [
+    "Name or service not known",
+    "No address associated with hostname",
+    "Name does not resolve",
+    "Name has no usable address",
+];
 
 /// The host name resolver for one provider.
 #[derive(Debug)]
@@ -38,7 +47,7 @@ pub(crate) struct HostNameResolver {
 }
 
 /// The result of one lookup: the name's index in the list, and its addresses or an error message.
-type IndexedHostLookup = (usize, Result<Vec<SocketAddr>, String>);
+type IndexedHostLookup = (usize, Result<Vec<SocketAddr>, LookupError>);
 
 impl HostNameResolver {
     pub(crate) fn new(default_port: u16) -> Self {
@@ -54,7 +63,7 @@ impl HostNameResolver {
     ///
     /// # Errors
     /// Fails with the joined warnings if no address was found.
-    pub(crate) async fn look_up(&self, list: &[Address]) -> Result<Seeds, String> {
+    pub(crate) async fn look_up(&self, list: &[Address]) -> Result<Lookup, LookupError> {
         let default_port = self.default_port;
         let lookups =
             stream::iter(list.iter().cloned().enumerate()).map(move |(index, addr)| async move {
@@ -67,23 +76,31 @@ impl HostNameResolver {
 
         // The answers arrive in any order, but the seeds keep the order of the list.
         let mut answers = BTreeMap::from_iter(answers);
-        let mut seeds = Seeds::default();
+        let mut found = Lookup::default();
         for (index, addr) in list.iter().enumerate() {
-            match answers.remove(&index) {
-                Some(Ok(addrs)) => seeds.addrs.extend(addrs),
-                Some(Err(problem)) => seeds.warnings.push(format!("{}: {problem}", addr.host)),
-                None => seeds.warnings.push(format!(
-                    "{}: the name servers have not answered yet",
-                    addr.host
-                )),
+            let error = match answers.remove(&index) {
+                Some(Ok(addrs)) => {
+                    found.seeds.addrs.extend(addrs);
+                    continue;
+                }
+                Some(Err(error)) => error,
+                None => "the name servers have not answered yet".to_owned().into(),
+            };
+
+            let warning = format!("{}: {}", addr.host, error.message);
+            found.seeds.warnings.push(warning);
+            if !error.is_absence {
+                found.mark_unresolved();
             }
         }
 
-        if seeds.addrs.is_empty() {
-            Err(seeds.warnings.join("; "))
-        } else {
-            Ok(seeds)
+        if found.seeds.addrs.is_empty() {
+            return Err(LookupError {
+                is_absence: found.coverage == Coverage::Complete,
+                ..found.seeds.warnings.join("; ").into()
+            });
         }
+        Ok(found)
     }
 
     /// Collects the results of host name lookups until all are done or the soft timeout expires. Waits longer, up to
@@ -124,13 +141,16 @@ impl HostNameResolver {
     }
 }
 
-async fn lookup(host: &Host, port: u16) -> Result<Vec<SocketAddr>, String> {
-    let ips = host
-        .lookup()
-        .await
-        .map_err(|e| format!("the name cannot be looked up: {e}"))?;
+async fn lookup(host: &Host, port: u16) -> Result<Vec<SocketAddr>, LookupError> {
+    let ips = host.lookup().await.map_err(|error| {
+        let message = format!("the name cannot be looked up: {error}");
+        LookupError {
+            is_absence: ABSENCE_MESSAGES.iter().any(|text| message.ends_with(text)),
+            ..message.into()
+        }
+    })?;
     if ips.is_empty() {
-        return Err("the name has no address".to_owned());
+        return Err("the name has no address".to_owned().into());
     }
     Ok(ips
         .into_iter()
@@ -157,7 +177,9 @@ mod tests {
         // A label has at most 63 characters, so this lookup fails without a DNS query.
         let overlong = "a".repeat(64);
 
-        let seeds = HostNameResolver::new(DEFAULT_PORT)
+        let Lookup {
+            seeds, coverage, ..
+        } = HostNameResolver::new(DEFAULT_PORT)
             .look_up(&[
                 unvalidated_address(&overlong),
                 "10.0.0.1:2".parse().unwrap(),
@@ -165,6 +187,7 @@ mod tests {
             .await
             .unwrap();
 
+        assert_eq!(coverage, Coverage::Complete, "no such name exists");
         assert_eq!(seeds.addrs, ["10.0.0.1:2".parse().unwrap()]);
         let [warning] = seeds.warnings.as_slice() else {
             panic!("{seeds:?}")
@@ -186,6 +209,8 @@ mod tests {
             .await
             .unwrap_err();
 
+        assert!(error.is_absence);
+        let error = error.message;
         for name in [first, second] {
             let failure = format!("{name}: the name cannot be looked up: ");
             assert!(error.contains(&failure), "{name}: {error}");

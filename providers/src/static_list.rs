@@ -12,7 +12,8 @@ use async_trait::async_trait;
 
 use crate::{
     address::{self, Address, AddressFault, Host},
-    discover::{Cadence, Discover, DiscoverError, FailureKind, Seeds},
+    discover::{Cadence, Discover, DiscoverError, Seeds},
+    lookup::{ListKind, Lookup, LookupError, to_public},
     registration::{Registration, Source},
     resolve_hosts::HostNameResolver,
     spec::{
@@ -191,12 +192,15 @@ struct Provider {
 #[async_trait]
 impl Discover for Provider {
     async fn discover(&self) -> Result<Seeds, DiscoverError> {
-        let found = self.resolver.look_up(&self.list.0).await;
-        found.map_err(|message| DiscoverError {
-            provider: NAME,
-            kind: FailureKind::Unavailable,
-            message,
-        })
+        to_public(NAME, self.look_up_seeds().await)
+    }
+
+    async fn look_up_seeds(&self) -> Result<Lookup, LookupError> {
+        self.resolver.look_up(&self.list.0).await
+    }
+
+    fn list_kind(&self) -> ListKind {
+        ListKind::Fixed
     }
 
     fn cadence(&self) -> Cadence {

@@ -12,6 +12,7 @@ use tokio::time::timeout;
 
 use crate::{
     discover::{Cadence, Discover, DiscoverError, FailureKind, Presence, Seeds},
+    lookup::{ListKind, Lookup, LookupError, to_public},
     sanitize::one_line,
 };
 
@@ -98,6 +99,26 @@ impl ValidatingProvider {
         }
     }
 
+    /// Applies the timeout to a poll, and filters its result.
+    async fn validate(
+        &self,
+        poll: impl Future<Output = Result<Lookup, LookupError>>,
+    ) -> Result<Lookup, LookupError> {
+        let result = self.limit(async { Ok(poll.await) }).await?;
+        let mut lookup = result.map_err(|error| error.map_message(truncate_message))?;
+
+        let listed = lookup.seeds.addrs.len();
+        lookup.seeds =
+            check(lookup.seeds, self.reach).map_err(|problem| truncate_message(&problem))?;
+
+        let is_truncated = listed > MAX_ADDRS && lookup.seeds.addrs.len() == MAX_ADDRS;
+        let misses_ipv6 = lookup.lacks_ipv6 && self.reach != Reach::V4;
+        if is_truncated || misses_ipv6 {
+            lookup.mark_unresolved();
+        }
+        Ok(lookup)
+    }
+
     /// Applies the timeout to a request, and limits the length of its error.
     async fn limit<T>(
         &self,
@@ -114,13 +135,19 @@ impl ValidatingProvider {
 #[async_trait]
 impl Discover for ValidatingProvider {
     async fn discover(&self) -> Result<Seeds, DiscoverError> {
-        let seeds = self.limit(self.provider.discover()).await?;
-        check(seeds, self.reach).map_err(|problem| self.failure(FailureKind::Unavailable, &problem))
+        to_public(self.name, self.look_up_seeds().await)
     }
 
-    async fn refresh(&self) -> Result<Seeds, DiscoverError> {
-        let seeds = self.limit(self.provider.refresh()).await?;
-        check(seeds, self.reach).map_err(|problem| self.failure(FailureKind::Unavailable, &problem))
+    async fn look_up_seeds(&self) -> Result<Lookup, LookupError> {
+        self.validate(self.provider.look_up_seeds()).await
+    }
+
+    async fn refresh(&self) -> Result<Lookup, LookupError> {
+        self.validate(self.provider.refresh()).await
+    }
+
+    fn list_kind(&self) -> ListKind {
+        self.provider.list_kind()
     }
 
     fn cadence(&self) -> Cadence {

@@ -5,7 +5,7 @@ mod libc_comparison;
 
 use std::time::Duration;
 
-use chronik_providers::{DiscoverError, FailureKind, Seeds, Spec};
+use chronik_providers::{DiscoverError, FailureKind, Reach, Seeds, Spec, lookup::Coverage};
 
 use crate::{
     fault_name_server::FaultNameServer,
@@ -531,6 +531,36 @@ async fn failed_aaaa_query_keeps_a_records_and_warns() {
         server.port
     );
     assert_eq!(answer, Ok(seeds(&[GOOD_ADDR], GOOD_TTL, &[&warning])));
+}
+
+#[tokio::test]
+async fn failed_query_is_never_taken_for_absence() {
+    let server = FaultNameServer::start();
+    let look_up = async |name, reach| {
+        let spec = Spec::parse(&server.spec(name)).unwrap();
+        let provider = spec.connect_within(reach, 7946).unwrap();
+        provider.look_up_seeds().await
+    };
+
+    for (name, is_absence) in [
+        ("nxdomain", true),
+        ("nodata", true),
+        ("servfail", false),
+        ("refused", false),
+    ] {
+        let error = look_up(name, Reach::All).await.unwrap_err();
+        assert_eq!(error.is_absence, is_absence, "{name}");
+    }
+
+    // `halffail` has an A record, and its AAAA query fails. One target of `_mixed` does not resolve.
+    for (name, reach, coverage) in [
+        ("halffail", Reach::All, Coverage::Unresolved),
+        ("halffail", Reach::V4, Coverage::Complete),
+        ("_mixed._udp", Reach::V4, Coverage::Unresolved),
+    ] {
+        let lookup = look_up(name, reach).await.unwrap();
+        assert_eq!(lookup.coverage, coverage, "{name}, {reach:?}");
+    }
 }
 
 /// The server answers `chain-N` with an alias for the next lower number, and `chain-0` with `GOOD_ADDR`. The address is

@@ -55,7 +55,7 @@ use crate::{
         systemd::{ServiceManager, Stage},
         watchdog::WatchdogHeartbeat,
     },
-    retry_join::Update,
+    retry_join::SeedUpdate,
     servers::PolledServerStatus,
     snapshot::AgentStartupInfo,
     storage::state_dir::StateDir,
@@ -204,7 +204,7 @@ enum WakeReason {
     Planner(Box<PlannerMessage>),
     Recovery(RecoveryInput),
     Request(Request),
-    Update(Update),
+    Update(SeedUpdate),
     DialCompleted(CompletedDial),
     WriteCompleted(Box<CompletedWrite>),
     SuccessionWritten(WrittenRecord),
@@ -287,7 +287,6 @@ impl EventLoop {
         self.publisher.apply_results(&mut self.machine, now());
         self.publisher
             .apply_operator_results(&mut self.machine, now());
-        self.publisher.announce_providers(&mut self.machine, now());
 
         while !self.leaving.is_done {
             let wake = self.wait_for_wake(stop.as_mut(), has_stop_fired).await;
@@ -539,7 +538,7 @@ impl EventLoop {
     }
 
     /// Stores the provider update `first`, and all that are queued behind it.
-    fn handle_provider_updates(&mut self, first: Update, now: Instant) {
+    fn handle_provider_updates(&mut self, first: SeedUpdate, now: Instant) {
         // `update_provider` returns true if the update carries a new poll, and not just another change of status.
         let mut has_polled = self.publisher.update_provider(first);
         while let Some(update) = self.inputs.provider_updates.try_recv(now) {
@@ -603,19 +602,8 @@ impl EventLoop {
     fn apply_provider_results(&mut self, now: Instant) {
         self.publisher.announce_location(&mut self.machine, now);
 
-        // A gossip tag names the providers whose polling the agents share. The machine also learns whether the seeds
-        // may be incomplete: a provider has never answered, is in its first poll, or has returned a partial list.
-        self.publisher.announce_providers(&mut self.machine, now);
-
-        self.machine
-            .note_unheard_providers(self.publisher.has_pending_provider());
-        self.machine
-            .note_first_poll_running(self.publisher.has_unpolled_provider());
-        self.machine
-            .note_partial_seeds(self.publisher.has_partial_provider());
-        self.machine
-            .set_seed_listings(self.publisher.seed_listings(), now);
-        self.machine.set_seeds(self.publisher.seeds(), now);
+        let providers = self.publisher.channels.seeds.borrow();
+        self.machine.set_providers(&providers, now);
     }
 
     /// Passes received datagrams to the state machine, until the socket is empty or `time_limit` has passed since

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::mpsc;
 
-use crate::retry_join::Update;
+use crate::retry_join::SeedUpdate;
 
 /// A rescan that takes less than this causes no pause. That covers lists of several hundred addresses.
 const NEGLIGIBLE_RESCAN: Duration = Duration::from_millis(10);
@@ -19,12 +19,12 @@ const MAX_PAUSE: Duration = Duration::from_secs(5);
 /// The queue of the providers' results.
 #[derive(Debug)]
 pub(super) struct ProviderUpdates {
-    queue: mpsc::Receiver<Update>,
+    queue: mpsc::Receiver<SeedUpdate>,
     paused_until: Option<Instant>,
 }
 
 impl ProviderUpdates {
-    pub(super) fn new(queue: mpsc::Receiver<Update>) -> Self {
+    pub(super) fn new(queue: mpsc::Receiver<SeedUpdate>) -> Self {
         Self {
             queue,
             paused_until: None,
@@ -32,7 +32,7 @@ impl ProviderUpdates {
     }
 
     /// Waits for the end of any pause, and then for the next result. No result is lost if the wait is cancelled.
-    pub(super) async fn recv(&mut self) -> Option<Update> {
+    pub(super) async fn recv(&mut self) -> Option<SeedUpdate> {
         if let Some(end) = self.paused_until {
             tokio::time::sleep_until(end.into()).await;
             self.paused_until = None;
@@ -41,7 +41,7 @@ impl ProviderUpdates {
     }
 
     /// Returns the next queued result, or `None` if there is none or a pause lasts beyond `now`.
-    pub(super) fn try_recv(&mut self, now: Instant) -> Option<Update> {
+    pub(super) fn try_recv(&mut self, now: Instant) -> Option<SeedUpdate> {
         if self.paused_until.is_some_and(|end| now < end) {
             return None;
         }
@@ -59,6 +59,8 @@ impl ProviderUpdates {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
+
+    use chronik_core::discovery::{ProviderSeeds, ProviderTraits};
 
     use super::*;
     use crate::{os::clock::now, snapshot::ProviderReport};
@@ -78,8 +80,9 @@ mod tests {
             next: None,
         };
         let (sender, queue) = mpsc::channel(1);
-        let sent = sender.try_send(Update {
+        let sent = sender.try_send(SeedUpdate {
             position: 0,
+            seeds: ProviderSeeds::new("static", String::new(), ProviderTraits::default()).into(),
             report,
         });
         assert!(sent.is_ok());

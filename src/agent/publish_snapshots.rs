@@ -7,11 +7,11 @@ use std::{
 };
 
 use chronik_core::{
-    gossip::{DialStats, Gossip, SeedListings},
-    machine::{Machine, Seed},
+    discovery::{ProviderSeeds, ProviderTraits},
+    gossip::{DialStats, Gossip},
+    machine::Machine,
     membership::{Membership, ReservedTag},
     node::NodeId,
-    poll_schedule,
 };
 use chronik_rules::planner::SharedState;
 use tokio::sync::watch;
@@ -19,7 +19,6 @@ use tokio::sync::watch;
 use super::{
     cloud_tags::Location,
     event_hooks::dispatch::Dispatcher,
-    seed_listings::SeedListingTracker,
     snapshot_diff::SnapshotDiffer,
     snapshot_schedule::SnapshotSchedule,
     view_tracker::{PROBE_INTERVAL, ViewTracker},
@@ -32,7 +31,7 @@ use crate::{
     notice::{Event, History},
     operator::loop_hooks::{Assessment, LoopHooks},
     os::quota::QuotaUsage,
-    retry_join::Update,
+    retry_join::{ProviderPoller, SeedUpdate},
     server_list::shows_server,
     servers::PolledServerStatus,
     snapshot::{
@@ -45,8 +44,6 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// Time by which the periodic publication of the agent's state may be delayed, so that it can share a wake-up with
 /// other work such as a probe.
 const REFRESH_SLACK: Duration = Duration::from_millis(400);
-/// The providers that have no API quota, so that every agent polls them itself.
-const UNRATIONED_PROVIDERS: [&str; 5] = ["static", "file", "dns", "srv", "k8s"];
 /// Log target of the per-member messages, for use in `--log-level`.
 const MEMBERS_LOG_TARGET: &str = "chronik_agent::members";
 
@@ -55,7 +52,6 @@ const MEMBERS_LOG_TARGET: &str = "chronik_agent::members";
 pub(super) struct Publisher {
     about: Arc<AgentStartupInfo>,
     discovery: Arc<Discovery>,
-    seed_listings: SeedListingTracker,
     location: Location,
     pub(super) channels: Arc<LoopChannels>,
     /// The observed state of the local server, if a driver polls it.
@@ -78,7 +74,7 @@ impl Publisher {
     pub(super) fn new(
         machine: &Machine,
         about: Arc<AgentStartupInfo>,
-        reports: Vec<ProviderReport>,
+        pollers: &[ProviderPoller],
         operator: LoopHooks,
         remembered: BTreeSet<NodeId>,
     ) -> (Self, watch::Receiver<Arc<Snapshot>>) {
@@ -86,7 +82,7 @@ impl Publisher {
         // Each run counts its indexes from another base, so that a long poll from before a restart returns at once.
         let discovery = Arc::new(Discovery {
             index: about.index_base() + 1,
-            providers: reports,
+            providers: pollers.iter().map(ProviderPoller::report).collect(),
         });
         let first = Arc::new(Snapshot {
             notices: Arc::new(History::starting_after(about.index_base())),
@@ -98,11 +94,13 @@ impl Publisher {
         let (snapshots, receiver) = watch::channel(first);
         let channels = Arc::new(LoopChannels::default());
         channels.versions.send_replace(versions(machine));
+        channels
+            .seeds
+            .send_replace(pollers.iter().map(ProviderPoller::seeds).collect());
 
         let publisher = Self {
             about,
             discovery,
-            seed_listings: SeedListingTracker::default(),
             location: Location::default(),
             channels,
             server: None,
@@ -186,7 +184,12 @@ impl Publisher {
     }
 
     /// Stores a provider's status. Returns true if it has been polled since its previous status.
-    pub(super) fn update_provider(&mut self, Update { position, report }: Update) -> bool {
+    pub(super) fn update_provider(&mut self, update: SeedUpdate) -> bool {
+        let SeedUpdate {
+            position,
+            report,
+            seeds,
+        } = update;
         let discovery = Arc::make_mut(&mut self.discovery);
         let Some(known) = discovery.providers.get_mut(position) else {
             return false;
@@ -199,55 +202,28 @@ impl Publisher {
         let has_polled = known.polls != report.polls;
         *known = report;
         discovery.index += 1;
+        self.channels
+            .seeds
+            .send_modify(|providers| providers[position] = seeds);
         has_polled
     }
 
-    /// Announces the providers whose polling this agent shares with others, and which of them are failing.
-    pub(super) fn announce_providers(&self, machine: &mut Machine, now: Instant) {
-        let reports = self.discovery.providers.iter();
-        let shared = reports.filter(|report| !UNRATIONED_PROVIDERS.contains(&report.provider));
-        let providers = shared.map(|report| (report.spec.as_str(), report.error.is_some()));
-
-        machine.set_tag(
-            ReservedTag::Seeds,
-            poll_schedule::announcement(providers).as_deref(),
-            now,
-        );
-    }
-
-    /// Replaces the latest poll results of all discovery providers.
+    /// Replaces the list of providers. One that stays keeps its seeds, and the traits of a new one come with its first poll.
     pub(super) fn set_providers(&mut self, reports: Vec<ProviderReport>) {
+        let known = self.channels.seeds.borrow().clone();
+        let providers = reports.iter().map(|report| {
+            if let Some(kept) = known.iter().find(|seeds| seeds.spec() == report.spec) {
+                return kept.clone();
+            }
+            let traits = ProviderTraits::default();
+            ProviderSeeds::new(report.provider, report.spec.clone(), traits).into()
+        });
+        self.channels.seeds.send_replace(providers.collect());
+
         self.discovery = Arc::new(Discovery {
             index: self.discovery.index + 1,
             providers: reports,
         });
-    }
-
-    /// Returns the seeds from all providers, each labelled with its provider.
-    pub(super) fn seeds(&self) -> Vec<Seed> {
-        let mut seeds = Vec::new();
-        for (number, report) in (1..).zip(&self.discovery.providers) {
-            let label: Arc<str> = Arc::from(format!(
-                "provider {}, number {number} of `chronik-agent discovery`",
-                report.provider
-            ));
-            for addr in &report.addrs {
-                seeds.push(Seed {
-                    addr: *addr,
-                    by: label.clone(),
-                });
-            }
-        }
-        seeds
-    }
-
-    /// Returns how current each of the seeds is.
-    pub(super) fn seed_listings(&mut self) -> SeedListings {
-        self.seed_listings.update(&self.discovery.providers)
-    }
-
-    pub(super) fn has_partial_provider(&self) -> bool {
-        self.discovery.is_partial()
     }
 
     /// Gossips the zone and the region that the providers report for this host, and keeps them for the next start.
@@ -257,7 +233,10 @@ impl Publisher {
             self.location.record(provider, &zone);
         }
 
-        let is_waiting = self.has_pending_provider() || self.has_partial_provider();
+        let providers = self.channels.seeds.borrow();
+        let is_waiting = providers
+            .iter()
+            .any(|seeds| !seeds.has_answered() || seeds.has_outage());
         let tags = &self.channels.cloud_tags;
         tags.send_if_modified(|tags| self.location.write(tags, is_waiting));
         machine.set_cloud_tags(&tags.borrow(), now);
@@ -288,22 +267,6 @@ impl Publisher {
         if self.operator.record_shared(latest) {
             self.refresh(now);
         }
-    }
-
-    /// Returns true if any provider has not yet had a successful poll.
-    pub(super) fn has_pending_provider(&self) -> bool {
-        self.discovery
-            .providers
-            .iter()
-            .any(|report| report.answered.is_none())
-    }
-
-    /// Returns true if any provider's first poll has not ended.
-    pub(super) fn has_unpolled_provider(&self) -> bool {
-        self.discovery
-            .providers
-            .iter()
-            .any(|report| report.polls == 0)
     }
 
     /// Returns true if the agent's state has changed since it was last published, or a periodic refresh is due.
@@ -429,7 +392,9 @@ impl Publisher {
         self.view.handle_snapshot(next);
         let wanted = self.view.wanted_ports(next, has_clients);
         let ports = self.probes.watch(wanted, PROBE_INTERVAL);
-        let has_changed = self.view.update(next, &ports);
+        let has_changed = self
+            .view
+            .update(next, &self.channels.seeds.borrow(), &ports);
 
         let view = self.view.current();
         // Without gossip, only a probe can show that a service is back.

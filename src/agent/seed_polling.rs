@@ -11,7 +11,7 @@ use crate::{
     config::{Config, DEFAULT_GOSSIP_PORT},
     handle::{Handle, live_config::LiveConfig},
     net::advertise,
-    retry_join::{ProviderPoller, Update},
+    retry_join::{ProviderPoller, SeedUpdate},
 };
 
 /// Creates a poller for each configured seed provider. `bound` is the gossip socket's address.
@@ -47,13 +47,13 @@ pub(super) async fn poll_providers(
     mut rng: StdRng,
     mut configuration: LiveConfig,
     handle: Handle,
-    updates: mpsc::Sender<Update>,
+    updates: mpsc::Sender<SeedUpdate>,
 ) {
     let mut load_count = configuration.now().readings;
     loop {
         let mut tasks = JoinSet::new();
         for poller in pollers {
-            tasks.spawn(poller.run(handle.clone(), updates.clone()));
+            tasks.spawn(poller.run_with(handle.clone(), updates.clone()));
         }
 
         // Let the pollers run until a reload of the configuration provides their replacements. A poller ends only when
@@ -82,7 +82,7 @@ pub(super) async fn poll_providers(
         // A provider that the reload has kept also keeps its seeds.
         let discovery = handle.snapshot().discovery.clone();
         for poller in &mut pollers {
-            poller.restore_report(&discovery.providers);
+            poller.restore(&discovery.providers, &handle.channels.seeds.borrow());
         }
         let reports = pollers.iter().map(ProviderPoller::report).collect();
         if handle.set_providers(reports).await.is_err() {

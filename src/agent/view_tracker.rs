@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use chronik_core::{membership::MemberStatus, node::NodeId};
+use chronik_core::{discovery::ProviderSeeds, membership::MemberStatus, node::NodeId};
 
 use self::{completeness::CompletenessRule, host::Host};
 use crate::{
@@ -99,14 +99,19 @@ impl ViewTracker {
     }
 
     /// Updates the view, and returns true if it has changed.
-    pub(super) fn update(&mut self, snapshot: &Snapshot, ports: &PortStates) -> bool {
+    pub(super) fn update(
+        &mut self,
+        snapshot: &Snapshot,
+        providers: &[Arc<ProviderSeeds>],
+        ports: &PortStates,
+    ) -> bool {
         for host in self.hosts.values_mut() {
             host.handle_ports(ports);
         }
         self.mark_replaced_hosts();
 
         let before = self.current.completeness;
-        let completeness = self.rule.update(before, snapshot, &self.hosts);
+        let completeness = self.rule.update(before, snapshot, providers, &self.hosts);
 
         let mut members = Vec::new();
         for host in self.hosts.values_mut() {

@@ -414,6 +414,11 @@ impl Gossip {
         self.parts.joining.has_answered(addr)
     }
 
+    /// Returns true if the host at `seed` has refused or closed the latest connection, so that packets do reach it.
+    pub(crate) fn was_rejected_by(&self, seed: SocketAddr) -> bool {
+        self.parts.joining.was_rejected_by(seed)
+    }
+
     /// Returns the seeds at which an agent of this cluster has responded that advertises another address.
     #[doc(hidden)]
     pub fn alias_seeds(&self) -> BTreeSet<SocketAddr> {

@@ -9,6 +9,8 @@ pub mod backoff;
 pub mod bootstrap;
 mod compat;
 pub mod counters;
+#[doc(hidden)]
+pub mod discovery;
 pub mod escape;
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]

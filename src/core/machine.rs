@@ -14,7 +14,7 @@ mod view_refresh;
 mod voter_succession;
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     net::SocketAddr,
     num::NonZeroU16,
     sync::Arc,
@@ -29,7 +29,7 @@ pub use self::own_tags::LAST_ZONE_TAG;
 use self::{
     observer_summary::ObserverSummary,
     own_tags::OwnTags,
-    peer_view::{PeerViewBuilder, SeedWaitPolicy, Seeds},
+    peer_view::{PeerViewBuilder, SeedWaitPolicy},
     persist::EpochSaveState,
     refresh_schedule::{RefreshReason, RefreshTracker},
     server_liveness::LocalServerTracker,
@@ -45,10 +45,9 @@ use crate::{
         NodeRecord, Outgoing, Reason, Server, ServerId, ServerReport, Status, UntrustedRecord,
     },
     counters::Counters,
-    gossip::{
-        Dial, DialError, Event, ExchangeId, Gossip, JoinId, KeysId, Peer, SeedListings, Transmit,
-    },
-    membership::{Member, Membership},
+    discovery::{self, Discovery, ProviderSeeds},
+    gossip::{Dial, DialError, Event, ExchangeId, Gossip, JoinId, KeysId, Peer, Transmit},
+    membership::{Member, Membership, ReservedTag},
     membership_rpc::{MembershipRpc, RpcDispatch},
     node::NodeId,
     quorum::Quorum,
@@ -96,7 +95,7 @@ pub struct Machine {
 /// The seeds that the providers list, and how long a bootstrap waits for them.
 #[derive(Debug)]
 struct SeedState {
-    listed: Seeds,
+    discovery: Discovery,
     wait: SeedWaitPolicy,
 }
 
@@ -143,7 +142,7 @@ impl Machine {
             epoch_state: EpochSaveState::saved(epoch),
             server: LocalServerTracker::default(),
             seeds: SeedState {
-                listed: Seeds::new(),
+                discovery: Discovery::default(),
                 wait: seed_wait,
             },
             tags,
@@ -231,17 +230,35 @@ impl Machine {
 
     /// Replaces the seed list with the addresses that the discovery providers currently return.
     pub fn set_seeds(&mut self, seeds: impl IntoIterator<Item = impl Into<Seed>>, now: Instant) {
-        self.seeds.listed =
-            peer_view::build_seed_list(&self.seeds.listed, seeds.into_iter().map(Into::into), now);
+        let seeds = seeds.into_iter().map(Into::into);
+        let labelled = seeds.map(|Seed { addr, by }| (addr, by));
+        self.seeds.discovery.set_seeds(labelled, now);
+        self.apply_seeds(now);
+    }
+
+    /// Replaces the state of all providers, given in the configured order. Call it before their first polls, and after each.
+    #[doc(hidden)]
+    pub fn set_providers(&mut self, providers: &[Arc<ProviderSeeds>], now: Instant) {
+        self.seeds.discovery.set_providers(providers, now);
+
+        let announcement = self.seeds.discovery.announcement();
+        self.set_tag(ReservedTag::Seeds, announcement.as_deref(), now);
         self.gossip
-            .set_seeds(self.seeds.listed.keys().copied(), now);
+            .set_seed_listings(discovery::listings(providers), now);
+        self.apply_seeds(now);
+    }
+
+    /// Passes the seeds to gossip. The next `finish_input` passes them to bootstrap, and recomputes the views.
+    fn apply_seeds(&mut self, now: Instant) {
+        let addrs = self.seeds.discovery.seeds().keys().copied();
+        self.gossip.set_seeds(addrs, now);
         self.refresh_tracker.force_refresh();
     }
 
-    /// See [`Gossip::set_seed_listings`].
+    /// Returns the listed addresses, or `None` unless the last poll of every provider was complete.
     #[doc(hidden)]
-    pub fn set_seed_listings(&mut self, listings: SeedListings, now: Instant) {
-        self.gossip.set_seed_listings(listings, now);
+    pub fn complete_seeds(&self) -> Option<BTreeSet<SocketAddr>> {
+        self.seeds.discovery.complete_seeds()
     }
 
     /// See [`Gossip::take_poll_request`].
@@ -256,30 +273,10 @@ impl Machine {
         self.seeds.wait.both_families = true;
     }
 
-    /// Records whether an outage hides some of a provider's addresses. No ballot starts meanwhile, because the server
-    /// limit could not count them.
-    #[doc(hidden)]
-    pub fn note_partial_seeds(&mut self, is_partial: bool) {
-        if self.seeds.wait.coverage.is_partial != is_partial {
-            self.seeds.wait.coverage.is_partial = is_partial;
-            self.refresh_tracker.force_refresh();
-        }
-    }
-
-    /// Records whether any provider's first poll is still running. No ballot starts meanwhile: other agents may already
-    /// have contacted this one, but the poll can list further servers, or turn out to be partial.
-    #[doc(hidden)]
-    pub fn note_first_poll_running(&mut self, is_running: bool) {
-        if self.seeds.wait.coverage.is_first_poll_running != is_running {
-            self.seeds.wait.coverage.is_first_poll_running = is_running;
-            self.refresh_tracker.force_refresh();
-        }
-    }
-
     /// Records whether any discovery provider has yet to return its first result.
     pub fn note_unheard_providers(&mut self, unheard: bool) {
-        if self.seeds.wait.providers_pending != unheard {
-            self.seeds.wait.providers_pending = unheard;
+        if self.seeds.discovery.has_unheard_provider() != unheard {
+            self.seeds.discovery.set_unheard_provider(unheard);
             self.refresh_tracker.force_refresh();
         }
     }
@@ -530,7 +527,7 @@ impl Machine {
         PeerViewBuilder {
             gossip,
             membership,
-            seeds: &seeds.listed,
+            discovery: &seeds.discovery,
             forgotten,
             seed_wait: seeds.wait,
             duplicate: *duplicate,

@@ -32,11 +32,19 @@ const MIN_TTL: Duration = Duration::from_secs(5);
 const RETRYING_AGENTS: u32 = 100;
 /// Time per member of the group over which the agents spread their first poll after joining.
 const FIRST_POLL_SPREAD: Duration = Duration::from_millis(100);
+/// Range of the first intervals of a server that waits for a platform to list it. Until then it cannot announce its
+/// instance, without which nobody can confirm its termination.
+const UNLISTED_INTERVAL: (Duration, Duration) =
+    (Duration::from_millis(1_750), Duration::from_millis(2_250));
+/// Its later intervals are the time since its first poll, divided by this.
+const UNLISTED_BACKOFF_DIVISOR: u32 = 4;
+/// Time after which it stops hurrying, because it may never be listed. It has made about 20 calls by then.
+const UNLISTED_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// The intervals at which a provider wants to be polled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PollIntervals {
-    /// The minimum time between the end of one poll and the start of the next.
+    /// The minimum time between the end of one poll and the start of the next, once the provider lists this host.
     pub floor: Duration,
     /// The usual interval. With a shared quota, it applies to all agents on standby together.
     pub settled: Duration,
@@ -61,6 +69,8 @@ pub enum PollOutcome {
 pub struct Poll {
     pub intervals: PollIntervals,
     pub outcome: PollOutcome,
+    /// True if the provider lists instances, but this host is not known to be among them.
+    pub is_unlisted: bool,
     pub began: Instant,
     pub ended: Instant,
 }
@@ -84,6 +94,9 @@ pub struct PollSchedule {
     has_settled_result: bool,
     /// Number of seeds and voters that were down in the last view.
     losses: usize,
+    first_poll_at: Option<Instant>,
+    /// The time of an additional poll, which looks for this host's own instance.
+    extra: Option<Instant>,
 }
 
 impl PollSchedule {
@@ -98,12 +111,15 @@ impl PollSchedule {
             attempts: 0,
             has_settled_result: false,
             losses: 0,
+            first_poll_at: None,
+            extra: None,
         }
     }
 
     /// Returns when to poll next, or `None` if a poll or a view is needed first.
     pub fn next_poll(&self) -> Option<Instant> {
-        self.next
+        let next = self.next?;
+        Some(self.extra.map_or(next, |extra| extra.min(next)))
     }
 
     /// Returns true if this agent has its peers, and a poll has succeeded since it first found them.
@@ -123,7 +139,13 @@ impl PollSchedule {
             self.attempts = 0;
         }
 
-        self.attempts = self.attempts.saturating_add(1);
+        // An additional poll must not slow down the search for peers.
+        let is_extra = self.extra.take().is_some() && self.next.is_some_and(|at| poll.began < at);
+        if !is_extra {
+            self.attempts = self.attempts.saturating_add(1);
+        }
+
+        self.first_poll_at.get_or_insert(poll.began);
         self.has_settled_result |= is_settled;
         self.last = Some(poll);
         self.next = None;
@@ -145,6 +167,10 @@ impl PollSchedule {
         let losses = view.losses();
         let has_new_loss = losses > self.losses;
         self.losses = losses;
+
+        if self.extra.is_none() {
+            self.extra = self.extra_poll(&last, view);
+        }
 
         let Some(planned) = self.next else {
             self.next = Some(self.regular_poll(&last));
@@ -188,6 +214,23 @@ impl PollSchedule {
         if last.has_succeeded() && !is_on_standby {
             self.next = Some(planned.min(at).max(last.next_allowed()));
         }
+    }
+
+    /// Returns when to look for this host's instance again, if it is a new server that the platform does not list yet.
+    fn extra_poll(&mut self, last: &Poll, view: &PollView<'_>) -> Option<Instant> {
+        let waited = last.ended.duration_since(self.first_poll_at?);
+        let may_appear = last.is_unlisted && last.outcome != PollOutcome::Failed;
+        if !may_appear || waited >= UNLISTED_TIMEOUT || !view.may_vote() {
+            return None;
+        }
+
+        // Even if no member of a large fleet is listed, together they make only ten such calls per second.
+        let members = u32::try_from(view.membership.active().count()).ok()?;
+        let interval = self
+            .random(UNLISTED_INTERVAL)
+            .max(waited / UNLISTED_BACKOFF_DIVISOR)
+            .max(FIRST_POLL_SPREAD * members);
+        Some(last.ended + interval)
     }
 
     /// Returns the time of the poll after `last` if nothing else happens. The interval counts from its start, so that a

@@ -23,5 +23,6 @@ mod rediscovery;
 mod repair;
 mod replacements;
 mod scale;
+mod seed_coverage;
 mod succession;
 mod traffic_hash;

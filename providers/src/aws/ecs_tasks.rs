@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},
+    time::SystemTime,
 };
 
 use aws_sdk_ecs::{
@@ -18,6 +19,7 @@ use super::{
 };
 use crate::{
     discover::{FailureKind, Instance as InstanceInfo, Seeds},
+    lookup::Lookup,
     sanitize::one_line_excerpt,
 };
 
@@ -55,6 +57,8 @@ struct EcsTaskListing {
     tasks: usize,
     /// Number of tasks that have an address, but none of the requested type.
     with_other_address: usize,
+    /// When each running task was created.
+    launched: BTreeMap<SocketAddr, SystemTime>,
 }
 
 /// Lists the ECS tasks that match `filter`, and returns their addresses as seeds. If any API call fails, the whole poll
@@ -66,7 +70,7 @@ pub(crate) async fn list(
     endpoint: &AwsEndpointInfo,
     collector: &mut TagCollector,
     known: &mut KnownClusters,
-) -> Result<Seeds, AwsPollError> {
+) -> Result<Lookup, AwsPollError> {
     let mut poll = EcsTaskPoll {
         client,
         filter,
@@ -82,7 +86,7 @@ pub(crate) async fn list(
     } else {
         poll.search_account(known).await?;
     }
-    Ok(poll.listing.into_seeds())
+    Ok(poll.listing.into_lookup())
 }
 
 impl EcsTaskPoll<'_> {
@@ -212,6 +216,16 @@ impl EcsTaskPoll<'_> {
             .set_tasks(Some(arns.to_vec()));
         let response = request.include(TaskField::Tags).send().await;
         let response = response.map_err(|e| AwsPollError::from_sdk_error(&e, self.endpoint))?;
+
+        // A task that has ended since it was listed is `MISSING`. Any other failure may hide one that runs.
+        let mut reasons = response
+            .failures()
+            .iter()
+            .filter_map(|failure| failure.reason());
+        if let Some(reason) = reasons.find(|reason| *reason != "MISSING") {
+            let message = format!("ECS cannot describe a task: {}", one_line_excerpt(reason));
+            return Err(AwsPollError::new(FailureKind::Unavailable, &message));
+        }
         Ok(response.tasks.unwrap_or_default())
     }
 }
@@ -236,19 +250,25 @@ impl EcsTaskListing {
 
         self.tasks += 1;
         if let Some(ip) = addrs.iter().find(|ip| filter.addr_type.matches(**ip)) {
-            self.instances
-                .insert(SocketAddr::new(*ip, port), describe_task(task));
+            let addr = SocketAddr::new(*ip, port);
+            self.instances.insert(addr, describe_task(task));
+            if task.last_status() == Some("RUNNING")
+                && let Some(Ok(time)) = task.created_at.map(SystemTime::try_from)
+            {
+                self.launched.insert(addr, time);
+            }
         } else if !addrs.is_empty() {
             self.with_other_address += 1;
         }
     }
 
     /// Returns the recorded addresses as seeds, with warnings about the matching tasks that gave no usable address.
-    fn into_seeds(self) -> Seeds {
+    fn into_lookup(self) -> Lookup {
         let Self {
             instances,
             tasks,
             with_other_address,
+            launched,
         } = self;
         let without_address = tasks.saturating_sub(instances.len() + with_other_address);
 
@@ -267,11 +287,15 @@ impl EcsTaskListing {
         }
 
         let addrs = instances.keys().copied().collect();
-        Seeds {
+        let seeds = Seeds {
             addrs,
             valid_for: None,
             warnings,
             instances,
+        };
+        Lookup {
+            launched,
+            ..Lookup::complete(seeds)
         }
     }
 }

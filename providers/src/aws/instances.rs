@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
 use aws_sdk_ec2::{
@@ -21,6 +21,7 @@ use super::{
 };
 use crate::{
     discover::{FailureKind, Instance as InstanceInfo, Seeds},
+    lookup::{Coverage, Lookup},
     sanitize::one_line_excerpt,
 };
 
@@ -48,6 +49,9 @@ struct Ec2InstanceListing {
     /// Number of instances that lack the requested address type but have an IPv6 address.
     with_only_v6: usize,
     warnings: Vec<String>,
+    coverage: Coverage,
+    /// When each running instance was last started, by its id.
+    launched: BTreeMap<String, SystemTime>,
 }
 
 /// Lists the EC2 instances that match `spec`, and returns their addresses as seeds. If any page fails, the whole poll
@@ -58,7 +62,7 @@ pub(crate) async fn list(
     port: u16,
     endpoint: &AwsEndpointInfo,
     tags: &mut TagCollector,
-) -> Result<Seeds, AwsPollError> {
+) -> Result<Lookup, AwsPollError> {
     let request = client.describe_instances().set_filters(Some(filters(spec)));
     let mut pages = request.into_paginator().page_size(spec.page_size).send();
 
@@ -74,8 +78,7 @@ pub(crate) async fn list(
         }
 
         // The paginator stops silently at a repeated token, and does not notice a longer cycle. Unlike a failed page,
-        // either case returns the instances read so far. The `PARTIAL` prefix makes the agent keep its earlier
-        // seeds in addition to these.
+        // either case returns the instances read so far.
         if let Some(token) = page.next_token.filter(|token| !token.is_empty()) {
             let is_new = seen_tokens.insert(token);
             if !is_new {
@@ -85,6 +88,7 @@ pub(crate) async fn list(
                 );
                 // It comes first, because warnings beyond a limit are dropped.
                 listing.warnings.insert(0, warning);
+                listing.coverage = Coverage::Outage;
                 break;
             }
         }
@@ -98,7 +102,7 @@ pub(crate) async fn list(
         }
     }
 
-    Ok(listing.into_seeds(spec.addr_type, port))
+    Ok(listing.into_lookup(spec.addr_type, port))
 }
 
 /// Lists the instances that match `spec` among the ids in `zones`. While a zone is disrupted, EC2 answers only requests
@@ -110,7 +114,7 @@ pub(crate) async fn list_by_zone(
     zones: &BTreeMap<String, Vec<String>>,
     endpoint: &AwsEndpointInfo,
     tags: &mut TagCollector,
-) -> Seeds {
+) -> Lookup {
     let mut requests = Vec::new();
     let mut request_zones = Vec::new();
     for (zone, ids) in zones {
@@ -122,8 +126,10 @@ pub(crate) async fn list_by_zone(
     }
     let results = join_all(requests).await;
 
-    let mut listing = Ec2InstanceListing::default();
-    // The `PARTIAL` prefix makes the agent keep its earlier seeds in addition to these.
+    let mut listing = Ec2InstanceListing {
+        coverage: Coverage::Outage,
+        ..Ec2InstanceListing::default()
+    };
     listing.warnings.push(format!(
         "{}: EC2 cannot list the whole region, so only instances in Auto Scaling groups are found",
         Seeds::PARTIAL
@@ -141,7 +147,7 @@ pub(crate) async fn list_by_zone(
         }
     }
 
-    listing.into_seeds(spec.addr_type, port)
+    listing.into_lookup(spec.addr_type, port)
 }
 
 fn collect_tags(instance: &Instance, collector: &mut TagCollector) {
@@ -266,6 +272,11 @@ impl Ec2InstanceListing {
     /// instance has too is kept without a description.
     fn add(&mut self, instance: &Instance, addr_type: AddrType) {
         self.instances += 1;
+        if let Some((id, InstanceStateName::Running)) = id_and_state(instance)
+            && let Some(Ok(time)) = instance.launch_time.map(SystemTime::try_from)
+        {
+            self.launched.insert(id, time);
+        }
 
         let mut has_address = false;
         for text in addrs(instance, addr_type) {
@@ -315,7 +326,7 @@ impl Ec2InstanceListing {
         }
     }
 
-    fn into_seeds(mut self, addr_type: AddrType, port: u16) -> Seeds {
+    fn into_lookup(mut self, addr_type: AddrType, port: u16) -> Lookup {
         if self.without_address > 0 {
             // Instances in an IPv6-only subnet have no address in a private range: EC2 treats all their addresses as
             // public.
@@ -339,11 +350,21 @@ impl Ec2InstanceListing {
             .map(|(ip, instance)| (SocketAddr::new(ip, port), instance));
         let instances: BTreeMap<_, _> = instances.collect();
         let addrs = instances.keys().copied().collect();
-        Seeds {
+        let launched = instances
+            .iter()
+            .filter_map(|(addr, instance)| Some((*addr, *self.launched.get(&instance.id)?)))
+            .collect();
+
+        let seeds = Seeds {
             addrs,
             valid_for: None,
             warnings: self.warnings,
             instances,
+        };
+        Lookup {
+            coverage: self.coverage,
+            launched,
+            ..Lookup::complete(seeds)
         }
     }
 }
@@ -400,6 +421,28 @@ mod tests {
             .build()
     }
 
+    #[test]
+    fn launch_time_is_reported_only_for_a_running_instance() {
+        let time = SystemTime::UNIX_EPOCH;
+
+        for (name, expected) in [
+            (InstanceStateName::Running, Some(time)),
+            (InstanceStateName::Stopped, None),
+        ] {
+            let state = aws_sdk_ec2::types::InstanceState::builder().name(name);
+            let instance = Instance::builder()
+                .instance_id("i-1")
+                .private_ip_address("10.0.0.1")
+                .state(state.build())
+                .launch_time(time.into());
+            let mut listing = Ec2InstanceListing::default();
+            listing.add(&instance.build(), AddrType::PrivateV4);
+
+            let lookup = listing.into_lookup(AddrType::PrivateV4, 7946);
+            assert_eq!(lookup.launched.into_values().next(), expected);
+        }
+    }
+
     /// Returns the addresses and the warnings of a poll that finds these instances.
     fn addrs_and_warnings(
         instances: &[Instance],
@@ -410,7 +453,7 @@ mod tests {
             listing.add(instance, addr_type);
         }
 
-        let seeds = listing.into_seeds(addr_type, 7946);
+        let seeds = listing.into_lookup(addr_type, 7946).seeds;
         (
             seeds.addrs.iter().map(ToString::to_string).collect(),
             seeds.warnings,
@@ -464,7 +507,7 @@ mod tests {
         let mut listing = Ec2InstanceListing::default();
         listing.add(&known.build(), AddrType::PrivateV4);
         listing.add(&bare.build(), AddrType::PrivateV4);
-        let seeds = listing.into_seeds(AddrType::PrivateV4, port);
+        let seeds = listing.into_lookup(AddrType::PrivateV4, port).seeds;
 
         let zone = Some("eu-central-1a".to_owned());
         let known = InstanceInfo {

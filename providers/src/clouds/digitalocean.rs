@@ -51,6 +51,7 @@ struct Droplets {
 struct Droplet {
     id: u64,
     status: String,
+    created_at: Option<String>,
     region: Region,
     networks: Networks,
 }
@@ -136,7 +137,7 @@ impl Cloud for DigitalOcean {
             let private_network = networks.find(|network| network.r#type == "private");
             let address = private_network.map(|network| network.ip_address.as_str());
             let instance = instance(&droplet.id.to_string(), &droplet.status, Some(region));
-            listing.add(address, Some(instance));
+            listing.add_running(address, instance, droplet.created_at.as_deref());
         }
         Ok(listing)
     }

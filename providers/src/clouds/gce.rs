@@ -23,6 +23,7 @@ use super::{
 use crate::{
     discover::{FailureKind, Presence, Seeds},
     expand_path::expand_path,
+    lookup::Coverage,
     registration::Registration,
     spec::{
         error::SpecError,
@@ -51,7 +52,7 @@ pub(crate) const REGISTRATION: Registration = Registration {
 
 /// The parts of [`AggregatedList`], which are a small fraction of a whole response.
 const FIELDS: &str = "kind,nextPageToken,unreachables,items/*/warning/code,\
-    items/*/instances(id,status,tags/items,networkInterfaces(name,networkIP))";
+    items/*/instances(id,status,creationTimestamp,tags/items,networkInterfaces(name,networkIP))";
 
 #[derive(Clone)]
 struct Gce {
@@ -90,6 +91,7 @@ struct Scope {
 struct Machine {
     id: String,
     status: String,
+    creation_timestamp: Option<String>,
     #[serde(default)]
     tags: Tags,
     #[serde(default)]
@@ -141,7 +143,6 @@ impl Gce {
             return None;
         }
 
-        // The `PARTIAL` prefix makes the agent keep its earlier seeds in addition to the listed ones.
         let names = Vec::from_iter(unreachable).join(", ");
         Some(format!(
             "{}: GCE cannot reach {names}; if no server runs there, set zone_pattern",
@@ -167,7 +168,8 @@ impl Gce {
         let first_interface = machine.network_interfaces.first();
         let address = first_interface.and_then(|interface| interface.address.as_deref());
         let id = format!("{project}/{zone}/{}", machine.id);
-        listing.add(address, Some(instance(&id, &machine.status, Some(zone))));
+        let instance = instance(&id, &machine.status, Some(zone));
+        listing.add_running(address, instance, machine.creation_timestamp.as_deref());
     }
 
     fn selects_zone(&self, zone: &str) -> bool {
@@ -316,6 +318,7 @@ impl Cloud for Gce {
         let mut listing = Listing::default();
         if let Some(warning) = self.outage(&pages) {
             listing.warnings.push(warning);
+            listing.coverage = Coverage::Outage;
         }
         for (name, scope) in pages.iter().flat_map(|page| &page.items) {
             let zone = name.trim_start_matches("zones/");

@@ -125,7 +125,7 @@ impl Cloud for Hetzner {
             }
 
             let instance = instance(&server.id.to_string(), &server.status, location);
-            listing.add(text_at(self.address_pointer), Some(instance));
+            listing.add_running(text_at(self.address_pointer), instance, text_at("/created"));
         }
         Ok(listing)
     }

@@ -14,6 +14,7 @@ use super::{
 use crate::{
     address_list,
     discover::{Cadence, Discover, DiscoverError, FailureKind, Seeds},
+    lookup::{Lookup, LookupError, to_public},
     registration::{Registration, Source},
     resolve_hosts::HostNameResolver,
     secret::{Secret, SecretSource},
@@ -95,31 +96,28 @@ struct Provider {
 
 impl Provider {
     /// Downloads the address list and resolves the names in it.
-    async fn poll(&self) -> Result<Seeds, ApiError> {
+    async fn poll(&self) -> Result<Lookup, LookupError> {
         let api = self.api().await?;
         let mut body = api.get(self.spec.url.clone()).await?;
 
         // Problems and warnings quote the response, in which a token may appear only after decoding.
-        let invalid = |problem: &str| {
-            let message = format!("the response {}", api.quote(problem));
-            ApiError::new(FailureKind::Unavailable, message)
-        };
+        let invalid = |problem: &str| format!("the response {}", api.quote(problem));
         if body.len() > address_list::MAX_DOCUMENT_BYTES {
-            return Err(invalid("is larger than 4 MiB"));
+            return Err(invalid("is larger than 4 MiB").into());
         }
 
         if let Some(token) = &api.token {
             body = without_token(&body, token.expose());
         }
         let redact = |entry: &str| api.quote(entry);
-        let mut seeds = address_list::seeds(&body, self.spec.port, &self.resolver, &redact)
+        let mut lookup = address_list::seeds(&body, self.spec.port, &self.resolver, &redact)
             .await
-            .map_err(|problem| invalid(&problem))?;
+            .map_err(|error| error.map_message(invalid))?;
 
-        for warning in &mut seeds.warnings {
+        for warning in &mut lookup.seeds.warnings {
             *warning = api.quote(warning);
         }
-        Ok(seeds)
+        Ok(lookup)
     }
 
     /// Returns the API for one poll, with the token read again.
@@ -151,15 +149,24 @@ impl Provider {
 #[async_trait]
 impl Discover for Provider {
     async fn discover(&self) -> Result<Seeds, DiscoverError> {
-        self.poll().await.map_err(|error| DiscoverError {
-            provider: NAME,
-            kind: error.kind,
-            message: error.message,
-        })
+        to_public(NAME, self.look_up_seeds().await)
+    }
+
+    async fn look_up_seeds(&self) -> Result<Lookup, LookupError> {
+        self.poll().await
     }
 
     fn cadence(&self) -> Cadence {
         CADENCE
+    }
+}
+
+impl From<ApiError> for LookupError {
+    fn from(error: ApiError) -> Self {
+        Self {
+            kind: error.kind,
+            ..error.message.into()
+        }
     }
 }
 

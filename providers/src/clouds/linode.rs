@@ -71,6 +71,8 @@ struct Machines {
 struct Machine {
     id: u64,
     status: String,
+    /// In UTC, but without a zone.
+    created: Option<String>,
     region: String,
 }
 
@@ -174,7 +176,8 @@ impl Cloud for Linode {
                     .and_then(first_address);
                 let id = machine.id.to_string();
                 let instance = instance(&id, &machine.status, Some(&machine.region));
-                listing.add(address, Some(instance));
+                let created = machine.created.as_ref().map(|time| format!("{time}Z"));
+                listing.add_running(address, instance, created.as_deref());
             }
         }
         Ok(listing)

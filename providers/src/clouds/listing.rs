@@ -1,9 +1,16 @@
 //! Collects the machines that a cloud lists into seeds.
 
-use std::net::{IpAddr, SocketAddr};
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, SocketAddr},
+    time::SystemTime,
+};
+
+use azure_core::time::parse_rfc3339;
 
 use crate::{
     discover::{Instance, Seeds},
+    lookup::{Coverage, Lookup},
     sanitize::{one_line, one_line_excerpt},
 };
 
@@ -16,6 +23,9 @@ pub(super) struct Listing {
     /// Number of matching machines that were left out because they are not running.
     pub(super) stopped: usize,
     pub(super) warnings: Vec<String>,
+    pub(super) coverage: Coverage,
+    /// When each running machine was created, by its id.
+    created: BTreeMap<String, SystemTime>,
 }
 
 /// Describes a machine, with the cloud's text made safe to print.
@@ -52,9 +62,22 @@ impl Listing {
         }
     }
 
+    /// Adds a machine that the cloud lists as running. `created` is ignored unless it is a time in RFC 3339 format.
+    pub(super) fn add_running(
+        &mut self,
+        addr: Option<&str>,
+        instance: Instance,
+        created: Option<&str>,
+    ) {
+        if let Some(Ok(time)) = created.map(parse_rfc3339) {
+            self.created.insert(instance.id.clone(), time.into());
+        }
+        self.add(addr, Some(instance));
+    }
+
     /// Returns the addresses as seeds on `port`, sorted and without duplicates. If machines share an address, the seed
     /// is attributed to the last described one.
-    pub(super) fn into_seeds(mut self, port: u16) -> Seeds {
+    pub(super) fn into_lookup(mut self, port: u16) -> Lookup {
         if self.without_address > 0 {
             self.warnings.push(format!(
                 "{} of {} machines have no address of the requested type, which is private IPv4 by \
@@ -75,6 +98,44 @@ impl Listing {
                 seeds.instances.insert(SocketAddr::new(ip, port), instance);
             }
         }
-        seeds
+
+        let instances = seeds.instances.iter();
+        let launched = instances
+            .filter_map(|(addr, instance)| Some((*addr, *self.created.get(&instance.id)?)))
+            .collect();
+        Lookup {
+            coverage: self.coverage,
+            launched,
+            ..Lookup::complete(seeds)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn creation_time_is_read_in_any_zone_and_ignored_if_invalid() {
+        let one_day = SystemTime::UNIX_EPOCH + Duration::from_hours(24);
+
+        for (created, expected) in [
+            ("1970-01-02T00:00:00Z", Some(one_day)),
+            ("1970-01-01T17:00:00.000-07:00", Some(one_day)),
+            ("yesterday", None),
+        ] {
+            let mut listing = Listing::default();
+            listing.add_running(
+                Some("10.0.0.1"),
+                instance("1", "running", None),
+                Some(created),
+            );
+
+            let lookup = listing.into_lookup(7946);
+            assert_eq!(lookup.seeds.addrs.len(), 1, "{created}");
+            assert_eq!(lookup.launched.into_values().next(), expected, "{created}");
+        }
     }
 }

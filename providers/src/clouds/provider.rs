@@ -15,6 +15,7 @@ use super::{
 };
 use crate::{
     discover::{Cadence, Discover, DiscoverError, FailureKind, Presence, Seeds},
+    lookup::{ListKind, Lookup, LookupError, to_public},
     registration::Source,
     spec::{REDACTED, error::SpecError, keys::Keys},
 };
@@ -231,7 +232,15 @@ impl<C: Cloud> Provider<C> {
 #[async_trait]
 impl<C: Cloud> Discover for Provider<C> {
     async fn discover(&self) -> Result<Seeds, DiscoverError> {
-        Ok(self.list().await?.into_seeds(self.port()))
+        to_public(C::PROVIDER, self.look_up_seeds().await)
+    }
+
+    async fn look_up_seeds(&self) -> Result<Lookup, LookupError> {
+        Ok(self.list().await?.into_lookup(self.port()))
+    }
+
+    fn list_kind(&self) -> ListKind {
+        ListKind::Instances
     }
 
     async fn inventory(&self) -> Result<Seeds, DiscoverError> {
@@ -242,7 +251,7 @@ impl<C: Cloud> Discover for Provider<C> {
                 listing.stopped
             ));
         }
-        Ok(listing.into_seeds(self.port()))
+        Ok(listing.into_lookup(self.port()).seeds)
     }
 
     fn cadence(&self) -> Cadence {

@@ -15,6 +15,7 @@ use super::{
     failover::NameServerPool,
     response::{ConclusiveDnsAnswer, MAX_ALIASES, NegativeAnswerKind, WithTtl},
 };
+use crate::lookup::Coverage;
 
 /// Number of SRV targets resolved concurrently. At two queries each, this is well below dnsmasq's default limit of 150
 /// concurrent queries.
@@ -33,9 +34,22 @@ pub(crate) struct DnsLookupResult {
     pub(crate) min_ttl: Option<u32>,
     /// Non-fatal problems encountered during the lookup.
     pub(crate) warnings: Vec<String>,
+    pub(crate) coverage: Coverage,
+    /// True if a name has IPv4 addresses, but its AAAA query has failed.
+    pub(crate) lacks_ipv6: bool,
 }
 
 impl DnsLookupResult {
+    /// Adds a warning, and records whether the problem may hide addresses.
+    pub(super) fn record_problem(&mut self, problem: &DnsLookupError) {
+        self.warnings.push(problem.message().to_owned());
+        match problem {
+            DnsLookupError::NotFound(_) | DnsLookupError::NoSuchName(_) => {}
+            DnsLookupError::Ipv6Failed(_) => self.lacks_ipv6 = true,
+            DnsLookupError::Failed(_) => self.coverage = Coverage::Unresolved,
+        }
+    }
+
     fn record_ttl(&mut self, ttl: u32) {
         self.min_ttl = Some(self.min_ttl.map_or(ttl, |min| min.min(ttl)));
     }
@@ -50,7 +64,7 @@ pub(crate) struct PrioritizedAddr {
     pub(crate) addr: SocketAddr,
 }
 
-/// The reason why a lookup found no addresses.
+/// The reason why a lookup found no addresses, or not all.
 #[derive(Debug)]
 pub(crate) enum DnsLookupError {
     /// The name definitely has no records, as the message explains. Another name from the search list may have some.
@@ -59,13 +73,23 @@ pub(crate) enum DnsLookupError {
     NoSuchName(String),
     /// The lookup failed, so it is unknown whether records exist.
     Failed(String),
+    /// The name has IPv4 addresses, but its AAAA query failed.
+    Ipv6Failed(String),
 }
 
 impl DnsLookupError {
+    /// Returns true if the name servers have confirmed that there are no records.
+    pub(super) fn is_absence(&self) -> bool {
+        matches!(self, Self::NotFound(_) | Self::NoSuchName(_))
+    }
+
     /// Returns the error message.
     pub(crate) fn message(&self) -> &str {
         match self {
-            Self::NotFound(text) | Self::NoSuchName(text) | Self::Failed(text) => text,
+            Self::NotFound(text)
+            | Self::NoSuchName(text)
+            | Self::Failed(text)
+            | Self::Ipv6Failed(text) => text,
         }
     }
 }
@@ -113,6 +137,9 @@ pub(crate) async fn service(
     if found.addrs.is_empty() && !found.warnings.is_empty() {
         let problems = found.warnings.join("; ");
         let message = format!("no target of {name} has an address: {problems}");
+        if found.coverage == Coverage::Complete {
+            return Err(DnsLookupError::NotFound(message));
+        }
         return Err(DnsLookupError::Failed(message));
     }
     Ok(found)
@@ -145,7 +172,7 @@ async fn resolve_targets(
             }
         }
         if let Some(problem) = hosts.problem {
-            found.warnings.push(problem.message().to_owned());
+            found.record_problem(&problem);
         }
     }
 
@@ -154,7 +181,7 @@ async fn resolve_targets(
     if unresolved > 0 {
         let warning =
             format!("{unresolved} SRV targets were not resolved within {TARGETS_TIMEOUT:?}");
-        found.warnings.push(warning);
+        found.record_problem(&DnsLookupError::Failed(warning));
     }
 }
 
@@ -178,7 +205,7 @@ pub(crate) async fn hosts(
         if found.addrs.is_empty() {
             return Err(problem);
         }
-        found.warnings.push(problem.message().to_owned());
+        found.record_problem(&problem);
     }
     Ok(found)
 }
@@ -190,12 +217,16 @@ async fn addresses(servers: &NameServerPool, name: &Name) -> Addresses {
         records(servers, name, RecordType::AAAA)
     );
 
+    let has_ipv4 = v4.is_ok();
     let mut found = Vec::new();
     let mut negative_answer = None;
     let mut failure = None;
     for answer in [v4, v6] {
         match answer {
             Ok(records) => found.extend(records.into_iter().filter_map(ip)),
+            Err(DnsLookupError::Failed(message)) if has_ipv4 => {
+                failure = Some(DnsLookupError::Ipv6Failed(message));
+            }
             Err(error @ DnsLookupError::Failed(_)) => failure = Some(error),
             Err(error) => negative_answer = Some(error),
         }

@@ -47,9 +47,7 @@ fn is_below_ndots(name: &Name, conf: &ResolvConf) -> bool {
 pub(crate) fn combine_errors(
     errors: Vec<DnsLookupError>,
 ) -> Result<DnsLookupResult, DnsLookupError> {
-    let has_failure = errors
-        .iter()
-        .any(|error| matches!(error, DnsLookupError::Failed(_)));
+    let has_failure = errors.iter().any(|error| !error.is_absence());
     let message = errors
         .iter()
         .map(DnsLookupError::message)

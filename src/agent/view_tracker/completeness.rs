@@ -2,19 +2,18 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use chronik_core::{
+    discovery::ProviderSeeds,
     membership::{Member, MemberStatus},
     node::NodeId,
 };
 
 use super::host::Host;
-use crate::{
-    snapshot::{ProviderReport, Snapshot},
-    view::Completeness,
-};
+use crate::{snapshot::Snapshot, view::Completeness};
 
 /// Time without an arrival after which no running agent is expected. It is the longest wait between two attempts to join.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
@@ -57,6 +56,7 @@ impl CompletenessRule {
         &mut self,
         before: Completeness,
         snapshot: &Snapshot,
+        providers: &[Arc<ProviderSeeds>],
         hosts: &BTreeMap<NodeId, Host>,
     ) -> Completeness {
         let now = snapshot.taken;
@@ -66,7 +66,9 @@ impl CompletenessRule {
         }
         self.live_members = live_members;
 
-        if is_searching(snapshot) || hears_nobody(snapshot) || has_lost_the_others(snapshot, hosts)
+        if is_searching(snapshot, providers)
+            || hears_nobody(snapshot)
+            || has_lost_the_others(snapshot, hosts)
         {
             self.isolated_at = now;
             return match before {
@@ -118,17 +120,18 @@ impl CompletenessRule {
 }
 
 /// Returns true if this agent has met no other yet, although its providers list some or have not answered.
-fn is_searching(snapshot: &Snapshot) -> bool {
+fn is_searching(snapshot: &Snapshot, providers: &[Arc<ProviderSeeds>]) -> bool {
     let own = snapshot.about.advertised;
     let has_waited = snapshot.taken >= snapshot.about.started.instant + DOUBT_TIME;
 
-    let may_list_others = |report: &ProviderReport| {
+    let may_list_others = |seeds: &Arc<ProviderSeeds>| {
         // A static list still names the other hosts after the fleet has shrunk to this one.
-        let is_outdated = has_waited && report.provider == "static" && report.addrs.contains(&own);
-        let lists_others = report.addrs.iter().any(|addr| *addr != own);
-        report.answered.is_none() || (lists_others && !is_outdated)
+        let is_outdated =
+            has_waited && seeds.traits().is_fixed && seeds.addrs().any(|addr| addr == own);
+        let lists_others = seeds.addrs().any(|addr| addr != own);
+        !seeds.has_answered() || (lists_others && !is_outdated)
     };
-    !snapshot.joined && snapshot.discovery.providers.iter().any(may_list_others)
+    !snapshot.joined && providers.iter().any(may_list_others)
 }
 
 /// Returns true if the members that gossip still lists as live have all fallen silent.

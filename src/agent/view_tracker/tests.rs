@@ -3,6 +3,7 @@
 use std::{net::SocketAddr, time::Instant};
 
 use chronik_core::{
+    discovery::{Listing, PollResult, ProviderTraits},
     membership::{
         Member,
         MemberStatus::{Alive, Failed, Left},
@@ -14,6 +15,7 @@ use super::*;
 use crate::{
     http::fixture,
     net::port_probes::PortState::{self, Open, Pending, Refused, Unreachable},
+    snapshot::ProviderReport,
     view::Completeness::{Complete, CutOff, Joining},
 };
 
@@ -414,7 +416,10 @@ impl TestAgent {
             };
             ports.insert((id, addr), state);
         }
-        self.tracker.update(&self.snapshot, &ports);
+
+        let reports = self.snapshot.discovery.providers.iter();
+        let providers: Vec<_> = reports.map(seeds_of).collect();
+        self.tracker.update(&self.snapshot, &providers, &ports);
     }
 
     fn set_gossip_stale(&mut self, is_stale: bool) {
@@ -442,6 +447,23 @@ impl TestAgent {
         numbers.sort_unstable();
         numbers
     }
+}
+
+fn seeds_of(report: &ProviderReport) -> Arc<ProviderSeeds> {
+    let traits = ProviderTraits {
+        is_fixed: report.provider == "static",
+        ..ProviderTraits::default()
+    };
+    let mut seeds = ProviderSeeds::new(report.provider, report.spec.clone(), traits);
+
+    if let Some(at) = report.answered {
+        let listing = Listing {
+            addrs: report.addrs.clone(),
+            ..Listing::default()
+        };
+        seeds.handle_poll(PollResult::Complete(listing), at);
+    }
+    seeds.into()
 }
 
 fn web_server(number: u8, since: Instant) -> Member {

@@ -46,6 +46,9 @@ pub(crate) struct ProtocolCheckResults {
     pub(crate) incompatible: BTreeMap<SocketAddr, PeerProtocolMismatch>,
     /// Seeds whose protocol check has not finished.
     pub(crate) unchecked: BTreeSet<SocketAddr>,
+    /// Seeds that cannot be checked because they drop packets, although the cloud lists them as running and as clearly
+    /// older than this host. Each has its instance's id.
+    pub(crate) unreachable: BTreeMap<SocketAddr, String>,
 }
 
 impl ProtocolCheckResults {
@@ -56,6 +59,7 @@ impl ProtocolCheckResults {
         self.incompatible
             .keys()
             .chain(&self.unchecked)
+            .chain(self.unreachable.keys())
             .any(|addr| electorate.silent.contains(addr))
     }
 

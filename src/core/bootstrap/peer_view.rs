@@ -38,7 +38,11 @@ pub(crate) struct SeedCoverage {
     /// True until every provider's first poll has ended, with a list or with an error.
     pub(crate) is_first_poll_running: bool,
     /// True while an outage hides some of a provider's addresses.
-    pub(crate) is_partial: bool,
+    pub(crate) has_outage: bool,
+    /// True if a provider has answered before, but its last poll has failed.
+    pub(crate) is_outdated: bool,
+    /// Since when some of a provider's names cannot be looked up.
+    pub(crate) unresolved_since: Option<Instant>,
 }
 
 impl PeerView {

@@ -588,6 +588,8 @@ impl Gossip {
             .record_cluster(to, ended.is_other_cluster, rng, &mut out);
         if was_dialled {
             self.parts.joining.record_protocol(to, ended.mismatch, now);
+            let is_rejected = matches!(ended.failure, Some(DialError::Refused | DialError::Closed));
+            self.parts.joining.record_rejection(to, is_rejected);
         }
 
         // `process_response` rejects the replies to keyring requests and challenges. Each of the two has its own

@@ -428,6 +428,17 @@ impl JoinState {
         }
     }
 
+    /// Records whether the host at `addr` has refused or closed the latest connection.
+    pub(super) fn record_rejection(&mut self, addr: SocketAddr, is_rejected: bool) {
+        if self.seeds.contains(&addr) {
+            self.protocol_checks.record_rejection(addr, is_rejected);
+        }
+    }
+
+    pub(super) fn was_rejected_by(&self, seed: SocketAddr) -> bool {
+        self.protocol_checks.was_rejected_by(seed)
+    }
+
     /// Dials the seeds in `due` to check their protocol version, and returns the results so far. While this node has no
     /// other members, a seed that has never been dialled is skipped, because the attempt to join will dial it anyway.
     pub(super) fn check_protocols(
@@ -446,6 +457,7 @@ impl JoinState {
         ProtocolCheckResults {
             incompatible: self.protocol_checks.incompatible().collect(),
             unchecked,
+            ..ProtocolCheckResults::default()
         }
     }
 

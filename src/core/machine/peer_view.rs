@@ -1,7 +1,7 @@
 //! Builds bootstrap's view of its peers (`PeerView`) from the gossip membership and the seed list.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     net::SocketAddr,
     num::NonZeroU16,
     sync::Arc,
@@ -11,8 +11,8 @@ use std::{
 use crate::{
     bootstrap::{
         Bootstrap, Contact, Electorate, Founder, LastNodeGeneration, PeerView, PeerViewEntry,
-        SeedCoverage, SeedListing,
     },
+    discovery::{Discovery, Seeds},
     gossip::Gossip,
     membership::{Member, MemberStatus, Membership},
     node::{NodeId, Role, Tags},
@@ -27,9 +27,6 @@ const MAX_EAGERLY_CHECKED_MEMBERS: usize = 64;
 /// half the limit on open streams. With more seeds these extra connections are skipped, and only the regular join
 /// attempts contact them.
 const MAX_CHECKED_SEEDS: usize = 32;
-
-/// The seed addresses returned by discovery providers, each with its providers and the time it was first listed.
-pub(super) type Seeds = BTreeMap<SocketAddr, SeedListing>;
 
 /// An address returned by a discovery provider.
 #[derive(Debug, Clone)]
@@ -49,46 +46,9 @@ impl From<SocketAddr> for Seed {
     }
 }
 
-/// Builds the new seed list from the providers' results. An address that was already in `known` keeps the time at which
-/// it was first listed.
-pub(super) fn build_seed_list(
-    known: &Seeds,
-    seeds: impl IntoIterator<Item = Seed>,
-    now: Instant,
-) -> Seeds {
-    let mut listed = Seeds::new();
-    // Most seeds have one provider. Sharing its set saves several megabytes per copy of a large list.
-    let mut only_provider = Arc::new(BTreeSet::new());
-
-    for Seed { addr, by } in seeds {
-        if let Some(listing) = listed.get_mut(&addr) {
-            Arc::make_mut(&mut listing.by).insert(by);
-            continue;
-        }
-
-        // `only_provider` is the one-element set of the previous new seed's provider. It is replaced when the provider
-        // changes.
-        if !only_provider.contains(&by) {
-            only_provider = Arc::new(BTreeSet::from([by]));
-        }
-        let since = known.get(&addr).map_or(now, |known| known.since);
-        listed.insert(
-            addr,
-            SeedListing {
-                since,
-                by: only_provider.clone(),
-            },
-        );
-    }
-    listed
-}
-
 /// The conditions that determine which seeds bootstrap waits for, and for how long.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct SeedWaitPolicy {
-    /// Set while any discovery provider has yet to return its first result.
-    pub(super) providers_pending: bool,
-    pub(super) coverage: SeedCoverage,
     /// Set if bootstrap also waits for seeds whose IP address family differs from this node's.
     pub(super) both_families: bool,
     /// How long bootstrap waits for an unresponsive seed.
@@ -126,7 +86,7 @@ impl SeedWaitPolicy {
 pub(super) struct PeerViewBuilder<'a> {
     pub(super) gossip: &'a Gossip,
     pub(super) membership: &'a Membership,
-    pub(super) seeds: &'a Seeds,
+    pub(super) discovery: &'a Discovery,
     /// Nodes that operators have removed with `forget`.
     pub(super) forgotten: &'a BTreeMap<NodeId, LastNodeGeneration>,
     pub(super) seed_wait: SeedWaitPolicy,
@@ -158,15 +118,29 @@ impl PeerViewBuilder<'_> {
             silent: unanswered_seeds.keys().copied().collect(),
         };
 
-        let other_seeds = self.seeds.keys().filter(|addr| !self.gossip.is_own(**addr));
+        let other_seeds = self
+            .discovery
+            .seeds()
+            .keys()
+            .filter(|addr| !self.gossip.is_own(**addr));
         PeerView {
             nodes,
             counted,
             seeds: other_seeds.count(),
             unanswered_seeds,
-            unheard_providers: self.seed_wait.providers_pending,
+            unheard_providers: self.discovery.has_unheard_provider(),
             duplicate: self.duplicate,
         }
+    }
+
+    /// Returns the running instances among the `silent` seeds that are clearly older than this host, and drop its packets.
+    pub(super) fn unreachable_older_instances(
+        &self,
+        silent: &Seeds,
+    ) -> BTreeMap<SocketAddr, String> {
+        let is_unreachable =
+            |addr| silent.contains_key(&addr) && !self.gossip.was_rejected_by(addr);
+        self.discovery.older_instances(is_unreachable)
     }
 
     /// Returns true if `member` is down and another has since taken over its address, so that the old process and its
@@ -268,7 +242,7 @@ impl PeerViewBuilder<'_> {
     fn unresponsive_seeds(&self) -> Seeds {
         let own_addr = self.gossip.me().addr();
         let mut unresponsive = Seeds::new();
-        for (addr, listing) in self.seeds {
+        for (addr, listing) in self.discovery.seeds() {
             let is_awaited = self.seed_wait.both_families || addr.is_ipv4() == own_addr.is_ipv4();
             // `has_answered` is also true for this node's own address, and for an agent of another cluster.
             if is_awaited && !self.gossip.has_answered(*addr) {

@@ -419,14 +419,15 @@ fn patient_seed_gate_waits_for_the_first_poll_but_not_for_a_failed_provider() {
     let mut machine = machine_with_gate(expected_servers, SeedGate::Patient, now);
 
     // A provider has no result because its first poll is running. Bootstrap waits, with the reason `unheard_seeds`.
-    machine.note_unheard_providers(true);
-
-    machine.note_first_poll_running(true);
+    let mut provider =
+        ProviderSeeds::new("test", String::new(), discovery::ProviderTraits::default());
+    machine.set_providers(&[provider.clone().into()], now);
     machine.finish_input(now);
     assert!(reasons(&machine).contains(&"unheard_seeds"));
 
     // The poll ends without a result, so the provider has failed.
-    machine.note_first_poll_running(false);
+    provider.handle_poll(discovery::PollResult::Failed, now);
+    machine.set_providers(&[provider.into()], now);
     machine.finish_input(now);
     assert!(!reasons(&machine).contains(&"unheard_seeds"));
 }

@@ -58,7 +58,12 @@ impl Machine {
         } else {
             Vec::new()
         };
-        let protocols = self.gossip.check_protocols(&seeds_to_check, now);
+        let mut protocols = self.gossip.check_protocols(&seeds_to_check, now);
+        if may_bootstrap {
+            protocols.unreachable = self
+                .peer_view_builder()
+                .unreachable_older_instances(&peer_view.unanswered_seeds);
+        }
         // An incompatible peer may have a vote. Counting it also lets an operator declare it gone.
         peer_view
             .counted
@@ -68,7 +73,7 @@ impl Machine {
         let seed_peers = self
             .membership
             .active()
-            .filter(|member| self.seeds.listed.contains_key(&member.addr));
+            .filter(|member| self.seeds.discovery.seeds().contains_key(&member.addr));
         self.bootstrap
             .set_seed_peers(seed_peers.map(|member| member.id).collect());
 
@@ -82,7 +87,8 @@ impl Machine {
             .map(|agent| agent.id);
         self.bootstrap.set_running_servers(running);
         self.bootstrap.set_protocols(protocols);
-        self.bootstrap.set_seed_coverage(self.seeds.wait.coverage);
+        self.bootstrap
+            .set_seed_coverage(self.seeds.discovery.coverage());
         self.bootstrap.handle_sightings(peer_view, now);
 
         self.refresh_tracker.mark_seen(self.membership.index);

@@ -12,13 +12,15 @@ use std::{
 use crate::{
     membership::{Member, Membership, ReservedTag, datacenter},
     node::{NodeId, Role},
-    quorum::Quorum,
+    quorum::{Missing, Quorum},
 };
 
 /// Number of agents of a group that poll. The others take over if these fail.
 const POLLING_AGENTS: usize = 3;
 /// Time without a message from any member after which an agent with a stale view counts as cut off.
 const ISOLATED_AFTER: Duration = Duration::from_secs(2);
+/// Time for which a voter polls for itself after another has gone missing. Its replacement depends on a current list.
+const WATCH_MISSING_VOTER: Duration = Duration::from_hours(1);
 /// The suffix of a digest whose provider is failing.
 const FAILING: char = '!';
 
@@ -80,6 +82,8 @@ pub struct PollView<'a> {
     pub quorum: &'a Quorum,
     /// True if this agent knows of a bootstrapped cluster.
     pub has_cluster: bool,
+    /// True if this node is one of that cluster's voters.
+    pub is_voter: bool,
     /// The provider's last result.
     pub seeds: &'a [SocketAddr],
 }
@@ -88,8 +92,8 @@ impl PollView<'_> {
     /// Returns this agent's duty. `group` is `None` for a provider without a shared quota.
     ///
     /// An agent searches if it is cut off, or is a server that still waits for a bootstrap or for more servers.
-    /// Otherwise it polls, unless `POLLING_AGENTS` members of its group in its datacenter rank ahead of it.
-    /// `is_failing` is true if this agent's last poll failed.
+    /// Otherwise it polls, unless `POLLING_AGENTS` members of its group in its datacenter rank ahead of it and it
+    /// misses no fellow voter. `is_failing` is true if this agent's last poll failed.
     pub(super) fn duty(&self, group: Option<PollGroup>, is_failing: bool, now: Instant) -> Duty {
         let Some(me) = self.membership.members.get(&self.me) else {
             return Duty::Searching;
@@ -105,6 +109,9 @@ impl PollView<'_> {
         let Some(group) = group else {
             return Duty::Polling;
         };
+        if self.misses_fellow_voter(me, now) {
+            return Duty::Polling;
+        }
 
         // Only members of the same datacenter can poll for this agent, because a spec without a region returns
         // different instances in each datacenter.
@@ -145,6 +152,21 @@ impl PollView<'_> {
             .count();
 
         lost_seeds + self.quorum.missing.len()
+    }
+
+    /// Returns true if this node has a vote or may get one.
+    pub(super) fn may_vote(&self) -> bool {
+        let me = self.membership.members.get(&self.me);
+        let is_server = me.is_some_and(|me| me.role == Role::Server);
+        is_server && (self.has_cluster || self.quorum.expect.is_some())
+    }
+
+    /// Returns true if this node is a voter, and another has recently gone missing.
+    fn misses_fellow_voter(&self, me: &Member, now: Instant) -> bool {
+        // A voter that this agent has never seen has been missing since the agent's start.
+        let is_recent =
+            |voter: &Missing| now < voter.since.unwrap_or(me.since) + WATCH_MISSING_VOTER;
+        self.is_voter && self.quorum.missing.iter().any(is_recent)
     }
 
     /// Returns true if this agent has no other members, or only members that it no longer hears.

@@ -101,6 +101,7 @@ impl Agent {
             membership,
             quorum: &quorum,
             has_cluster: true,
+            is_voter: false,
             seeds: &[addr(SEED)],
         };
         self.schedule.handle_view(&view, self.now);
@@ -121,6 +122,7 @@ impl Agent {
         self.schedule.handle_poll(Poll {
             intervals,
             outcome,
+            is_unlisted: false,
             began: self.now,
             ended: self.now,
         });

@@ -88,7 +88,7 @@ pub(crate) async fn refresh(handle: &Handle, config: &Config) {
         }
     } else if record.is_some_and(|record| !record.members.is_empty()) {
         addresses = seed_addresses(&snapshot, kind);
-        check.lacks_seeds = lacks_seeds(&snapshot);
+        check.lacks_seeds = lacks_seeds(handle, &snapshot);
     }
 
     let peer_requests = addresses.iter().map(|address| ask(address, config));
@@ -177,10 +177,16 @@ fn member_of(cluster: &str) -> Option<Reply> {
 }
 
 /// Returns true unless the last poll of every provider has given a complete result.
-fn lacks_seeds(snapshot: &Snapshot) -> bool {
-    let mut providers = snapshot.discovery.providers.iter();
-    let lacks_result = providers.any(|report| report.answered.is_none() || report.error.is_some());
-    lacks_result || snapshot.discovery.is_partial()
+fn lacks_seeds(handle: &Handle, snapshot: &Snapshot) -> bool {
+    let providers = handle.channels.seeds.borrow();
+    let reports = &snapshot.discovery.providers;
+
+    // The snapshot may be from before the last poll.
+    let mut pairs = providers.iter().zip(reports);
+    providers.len() != reports.len()
+        || pairs.any(|(seeds, report)| {
+            !seeds.is_complete() || !seeds.addrs().eq(report.addrs.iter().copied())
+        })
 }
 
 /// Returns the local server's peer port on up to `MAX_SEEDS` seeds that have no live agent. The store's record lists no

@@ -4,14 +4,15 @@
 use std::{
     collections::BTreeMap,
     net::SocketAddr,
-    time::{Duration, Instant},
+    sync::Arc,
+    time::{Duration, Instant, SystemTime},
 };
 
 use chronik_core::{
-    gossip::{ExchangeId, SeedListings},
-    membership::ReservedTag,
+    discovery::{self, Gap, Listing, PollResult, ProviderSeeds, ProviderTraits, RunningInstance},
+    gossip::ExchangeId,
     node::NodeId,
-    poll_schedule::{self, Poll, PollIntervals, PollOutcome, PollSchedule, PollView},
+    poll_schedule::{Poll, PollIntervals, PollOutcome, PollSchedule, PollView},
     quorum::Quorum,
 };
 use rand::RngExt as _;
@@ -25,6 +26,11 @@ const INTERVALS: PollIntervals = PollIntervals {
     settled: Duration::from_secs(300),
     is_rationed: true,
 };
+const TRAITS: ProviderTraits = ProviderTraits {
+    is_fixed: false,
+    finds_all_hosts: true,
+    is_rationed: true,
+};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PollMutant {
@@ -32,6 +38,14 @@ pub(crate) enum PollMutant {
     NoTakeover,
     /// An agent does not announce that its provider fails.
     HidesFailures,
+    /// A name that cannot be looked up counts as absent.
+    PartialIsComplete,
+    /// The instances' launch times are not read.
+    IgnoresAge,
+    /// A server that is not listed keeps to the usual intervals.
+    NoHurry,
+    /// A voter leaves the polling to others although it misses another voter.
+    VoterOnStandby,
 }
 
 /// A host's provider and peer cache. A host without a provider has fixed seeds that never become outdated.
@@ -40,17 +54,20 @@ pub(super) struct SimDiscovery {
     /// What the provider would return now.
     listed: Option<Vec<SocketAddr>>,
     is_down: bool,
+    /// The addresses whose names cannot be looked up.
+    unresolved: Vec<SocketAddr>,
+    /// How long before the simulation this host was launched.
+    age: Duration,
     /// `None` until the process has polled.
     schedule: Option<PollSchedule>,
-    /// The result of the last successful poll.
-    seeds: Vec<SocketAddr>,
+    seeds: Option<ProviderSeeds>,
     pub(super) cached: BTreeMap<SocketAddr, NodeId>,
 }
 
 impl SimDiscovery {
     pub(super) fn restart(&mut self) {
         self.schedule = None;
-        self.seeds.clear();
+        self.seeds = None;
     }
 
     fn is_due(&self, now: Instant) -> bool {
@@ -80,6 +97,20 @@ impl Simulation {
 
     pub(crate) fn set_provider_down(&mut self, host: HostIndex, is_down: bool) {
         self.hosts[host].discovery.is_down = is_down;
+    }
+
+    /// Sets the hosts whose names the providers of `readers` fail to look up.
+    pub(crate) fn fail_lookups(&mut self, readers: &[HostIndex], hosts: &[HostIndex]) {
+        let addrs: Vec<_> = hosts.iter().map(|host| self.current_addr(*host)).collect();
+        for reader in readers {
+            self.hosts[*reader].discovery.unresolved.clone_from(&addrs);
+        }
+    }
+
+    pub(crate) fn set_instance_age(&mut self, hosts: &[HostIndex], age: Duration) {
+        for host in hosts {
+            self.hosts[*host].discovery.age = age;
+        }
     }
 
     /// Writes the peer cache, which the host's next start reads.
@@ -149,17 +180,21 @@ impl Simulation {
             return;
         }
 
-        let (me, seeds) = (process.gossip().me().id, &discovery.seeds);
+        let me = process.gossip().me().id;
+        let seeds = &Vec::from_iter(discovery.seeds.iter().flat_map(ProviderSeeds::addrs));
         let is_requested = match process {
             SimProcess::Machine(machine) => {
-                let has_cluster = machine.founding().cluster.is_some();
+                let cluster = machine.founding().cluster.as_ref();
+                let is_voter = cluster.is_some_and(|cluster| cluster.has_voter(me))
+                    && self.poll_mutant != Some(PollMutant::VoterOnStandby);
                 let (membership, quorum) = (machine.membership(), machine.quorum());
                 schedule.handle_view(
                     &PollView {
                         me,
                         membership,
                         quorum,
-                        has_cluster,
+                        has_cluster: cluster.is_some(),
+                        is_voter,
                         seeds,
                     },
                     now,
@@ -175,6 +210,7 @@ impl Simulation {
                         membership,
                         quorum,
                         has_cluster: false,
+                        is_voter: false,
                         seeds,
                     },
                     now,
@@ -189,12 +225,24 @@ impl Simulation {
     }
 
     fn call_provider(&mut self, host: HostIndex) {
+        let result = self.poll_result(host);
+        let own_addr = self.current_addr(host);
         let now = self.now;
         let SimHost {
             discovery, process, ..
         } = &mut self.hosts[host];
         let process = process.as_mut().unwrap();
         self.provider_calls += 1;
+
+        let seeds = discovery
+            .seeds
+            .get_or_insert_with(|| ProviderSeeds::new("aws", SPEC.to_owned(), TRAITS));
+        let hides_result = discovery.is_down && self.poll_mutant == Some(PollMutant::HidesFailures);
+        if !hides_result {
+            // The result is later than an answer in the same instant.
+            seeds.handle_poll(result, now + Duration::from_nanos(1));
+        }
+        let is_listed = seeds.addrs().any(|addr| addr == own_addr);
 
         let outcome = if discovery.is_down {
             PollOutcome::Failed
@@ -207,37 +255,54 @@ impl Simulation {
         schedule.handle_poll(Poll {
             intervals: INTERVALS,
             outcome,
+            is_unlisted: !is_listed && self.poll_mutant != Some(PollMutant::NoHurry),
             began: now,
             ended: now,
         });
 
+        let providers = [Arc::new(seeds.clone())];
         if let Some(machine) = process.machine_mut() {
-            let is_failing =
-                discovery.is_down && self.poll_mutant != Some(PollMutant::HidesFailures);
-            let announcement = poll_schedule::announcement([(SPEC, is_failing)].into_iter());
-            machine.set_tag(ReservedTag::Seeds, announcement.as_deref(), now);
+            machine.set_providers(&providers, now);
+        } else if let Some(gossip) = process.gossip_mut() {
+            gossip.set_seed_listings(discovery::listings(&providers), now);
+            gossip.set_seeds(seeds.addrs(), now);
         }
+    }
+
+    /// Returns what the host's provider answers now.
+    fn poll_result(&self, host: HostIndex) -> PollResult {
+        let discovery = &self.hosts[host].discovery;
         if discovery.is_down {
-            return;
+            return PollResult::Failed;
         }
 
-        discovery.seeds = discovery.listed.clone().unwrap();
-        let seeds = discovery.seeds.iter().copied();
-        // The result is later than an answer in the same instant.
-        let listed_at = seeds
-            .clone()
-            .map(|addr| (addr, now + Duration::from_nanos(1)))
-            .collect();
-        let listings = SeedListings {
-            listed_at,
-            finds_all_hosts: true,
+        let launched = |host: HostIndex| SystemTime::UNIX_EPOCH - self.hosts[host].discovery.age;
+        let mut listing = Listing {
+            addrs: discovery.listed.clone().unwrap(),
+            own_launch: Some(launched(host)),
+            ..Listing::default()
         };
-        if let Some(machine) = process.machine_mut() {
-            machine.set_seed_listings(listings, now);
-            machine.set_seeds(seeds, now);
-        } else if let Some(gossip) = process.gossip_mut() {
-            gossip.set_seed_listings(listings, now);
-            gossip.set_seeds(seeds, now);
+        listing
+            .addrs
+            .retain(|addr| !discovery.unresolved.contains(addr));
+        for addr in &listing.addrs {
+            if let Some(other) = self.by_addr.get(addr)
+                && self.poll_mutant != Some(PollMutant::IgnoresAge)
+            {
+                let instance = RunningInstance {
+                    id: format!("i-{other}"),
+                    launched: launched(*other),
+                };
+                listing.running.insert(*addr, instance);
+            }
+        }
+
+        if discovery.unresolved.is_empty()
+            || self.poll_mutant == Some(PollMutant::PartialIsComplete)
+        {
+            PollResult::Complete(listing)
+        } else {
+            PollResult::Partial(listing, Gap::Unresolved)
         }
     }
 }

@@ -67,7 +67,9 @@ impl BallotPreconditions {
             // their reasons would wrongly describe it as silent.
             if !has_incompatible_peer {
                 check_server_limit(inputs, paxos, expectation, &eligible, now, &mut reasons);
-                next_deadline = check_seeds(inputs, now, &mut reasons);
+                let lookup_timeout = check_coverage(inputs, now, &mut reasons);
+                let seed_timeout = check_seeds(inputs, now, &mut reasons);
+                next_deadline = lookup_timeout.into_iter().chain(seed_timeout).min();
             }
         } else {
             reasons.push(Reason::ExpectNotSet);
@@ -330,10 +332,8 @@ fn name_with_id(inputs: &DecisionInputs, id: NodeId) -> String {
     }
 }
 
-/// Checks that the providers' lists are complete, and that every seed has answered or timed out. A timeout does not
-/// count with the strict gate, or while the seed's protocol is unchecked. Returns the time at which the next seed times
-/// out.
-fn check_seeds(
+/// Checks that the providers' lists are complete. Returns the time at which the wait for a failed lookup ends.
+fn check_coverage(
     inputs: &DecisionInputs,
     now: Instant,
     reasons: &mut Vec<Reason>,
@@ -343,7 +343,7 @@ fn check_seeds(
 
     let coverage = inputs.seed_coverage();
     // A list is partial while an outage hides some of a provider's instances.
-    if coverage.is_partial {
+    if coverage.has_outage {
         let remedy = "wait until it ends; the provider's warning in the log has details";
         reasons.push(WaitCause::PARTIAL_SEEDS.reason("", remedy));
     }
@@ -353,6 +353,38 @@ fn check_seeds(
         reasons.push(Reason::UnheardProviders);
     }
 
+    // A name that cannot be looked up is awaited for as long as a seed that does not answer.
+    if is_strict {
+        if coverage.is_outdated || coverage.unresolved_since.is_some() {
+            reasons.push(failed_lookup_reason());
+        }
+        return None;
+    }
+
+    let times_out_at = coverage.unresolved_since? + config.timing.patience;
+    if times_out_at <= now {
+        return None;
+    }
+    reasons.push(failed_lookup_reason());
+    Some(times_out_at)
+}
+
+fn failed_lookup_reason() -> Reason {
+    let remedy = "fix the lookup that `chronik-agent discovery` shows, or remove it from the seeds";
+    WaitCause::LOOKUP_FAILED.reason("", remedy)
+}
+
+/// Checks that every seed has answered or timed out. A timeout does not count with the strict gate, while the seed's
+/// protocol is unchecked, or for an older instance that drops packets. Returns the time at which the next seed times out.
+fn check_seeds(
+    inputs: &DecisionInputs,
+    now: Instant,
+    reasons: &mut Vec<Reason>,
+) -> Option<Instant> {
+    let config = inputs.config();
+    let is_strict = config.seed_gate == SeedGate::Strict;
+
+    let mut older = Vec::new();
     let mut awaited = Vec::new();
     let mut timeouts = Vec::new();
     for (addr, listing) in &inputs.peer_view().unanswered_seeds {
@@ -363,6 +395,9 @@ fn check_seeds(
 
         let times_out_at = listing.since + config.timing.patience;
         let has_timed_out = times_out_at <= now;
+        if has_timed_out && let Some(instance) = inputs.protocols().unreachable.get(addr) {
+            older.push(format!("{instance} at {addr}"));
+        }
         // A seed whose protocol check has not finished may be an incompatible agent of a running cluster.
         if is_strict || !has_timed_out || inputs.protocols().unchecked.contains(addr) {
             awaited.push(describe_unanswered_seed(inputs, *addr, now));
@@ -372,6 +407,13 @@ fn check_seeds(
         }
     }
 
+    if !older.is_empty() {
+        let remedy = "open the gossip port between these hosts, for TCP and UDP; if an instance \
+                      belongs to no cluster, stop it or run `chronik-agent bootstrap vouch --gone \
+                      ADDR` (on every waiting agent if there is no gossip key)";
+        let names = DisplayList(older).to_string();
+        reasons.push(WaitCause::INSTANCE_UNREACHABLE.reason(&names, remedy));
+    }
     if !awaited.is_empty() {
         reasons.push(Reason::UnheardSeeds {
             addrs: DisplayList(awaited),

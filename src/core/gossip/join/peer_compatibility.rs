@@ -25,6 +25,8 @@ pub(super) struct ProtocolChecks {
     incompatible: BTreeMap<SocketAddr, (PeerProtocolMismatch, Instant)>,
     /// Time at which the latest dial of each seed ended, with or without a response.
     dialled: BTreeMap<SocketAddr, Instant>,
+    /// Seeds whose host refused or closed the latest connection.
+    rejected: BTreeSet<SocketAddr>,
     /// Seeds whose protocol version must be checked before bootstrap may proceed.
     awaited: BTreeSet<SocketAddr>,
     /// True if the results of the protocol version checks have changed in a way that bootstrap needs to know about.
@@ -64,6 +66,7 @@ impl ProtocolChecks {
     pub(super) fn forget_seed(&mut self, addr: SocketAddr) {
         self.clear(addr);
         self.dialled.remove(&addr);
+        self.rejected.remove(&addr);
     }
 
     /// Forgets incompatible peers that have since become members, and non-seeds not heard from within `NON_SEED_TTL`.
@@ -91,6 +94,18 @@ impl ProtocolChecks {
     pub(super) fn record_dial(&mut self, seed: SocketAddr, now: Instant) {
         self.dialled.insert(seed, now);
         self.has_changed |= self.awaited.remove(&seed);
+    }
+
+    pub(super) fn record_rejection(&mut self, seed: SocketAddr, is_rejected: bool) {
+        if is_rejected {
+            self.rejected.insert(seed);
+        } else {
+            self.rejected.remove(&seed);
+        }
+    }
+
+    pub(super) fn was_rejected_by(&self, seed: SocketAddr) -> bool {
+        self.rejected.contains(&seed)
     }
 
     /// True if a dial of this seed has ended.

@@ -87,6 +87,16 @@ impl WaitCause {
         degrades: true,
         sentence: "an outage hides part of a provider's list, so the servers cannot be counted",
     };
+    pub(crate) const LOOKUP_FAILED: Self = Self {
+        code: "lookup_failed",
+        degrades: true,
+        sentence: "a lookup of seeds has failed, and may hide the members of an existing cluster",
+    };
+    pub(crate) const INSTANCE_UNREACHABLE: Self = Self {
+        code: "instance_unreachable",
+        degrades: true,
+        sentence: "older instances are running but cannot be reached, and may already have a cluster: {}",
+    };
     pub(crate) const REMOVAL_UNVERIFIED: Self = Self {
         code: "removal_unverified",
         degrades: true,
@@ -153,6 +163,8 @@ impl WaitCause {
         Self::ENDPOINT_IN_USE,
         Self::VOTER_LIST_CHECK,
         Self::PARTIAL_SEEDS,
+        Self::LOOKUP_FAILED,
+        Self::INSTANCE_UNREACHABLE,
         Self::STATE_COPIED,
         Self::STATE_DISPLACED,
         Self::STORE_UNREAD,

@@ -1,0 +1,171 @@
+//! Interprets the providers' polls: which addresses are seeds, how current they are, and whether they are all.
+//!
+//! The caller passes each [`PollResult`] to that provider's [`ProviderSeeds`], and then all of those to the machine.
+//! A failed or partial lookup is never evidence that a host is gone.
+
+mod provider_seeds;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    sync::Arc,
+    time::Instant,
+};
+
+use self::provider_seeds::LastPoll;
+pub use self::provider_seeds::{
+    Gap, Listing, PollResult, ProviderSeeds, ProviderTraits, RunningInstance,
+};
+use crate::{
+    bootstrap::{SeedCoverage, SeedListing},
+    gossip::SeedListings,
+    poll_schedule,
+};
+
+/// The seed addresses returned by discovery providers, each with its providers and the time it was first listed.
+pub(crate) type Seeds = BTreeMap<SocketAddr, SeedListing>;
+
+/// The seeds of all providers together.
+#[derive(Debug, Default)]
+pub(crate) struct Discovery {
+    /// Empty if the caller sets the seeds directly.
+    providers: Vec<Arc<ProviderSeeds>>,
+    seeds: Seeds,
+    /// True while a provider has yet to return its first result.
+    has_unheard_provider: bool,
+}
+
+impl Discovery {
+    /// Replaces the state of all providers, given in the configured order.
+    pub(crate) fn set_providers(&mut self, providers: &[Arc<ProviderSeeds>], now: Instant) {
+        let seeds = (1..).zip(providers).flat_map(|(number, provider)| {
+            let name = provider.name();
+            let label = format!("provider {name}, number {number} of `chronik-agent discovery`");
+            let label = Arc::<str>::from(label);
+            provider.addrs().map(move |addr| (addr, label.clone()))
+        });
+        self.set_seeds(seeds, now);
+
+        self.providers = providers.to_vec();
+        self.has_unheard_provider = providers.iter().any(|provider| !provider.has_answered());
+    }
+
+    /// Replaces the seeds with a complete list of addresses, each with its provider's label. An address that is already
+    /// known keeps the time at which it was first listed.
+    pub(crate) fn set_seeds(
+        &mut self,
+        seeds: impl Iterator<Item = (SocketAddr, Arc<str>)>,
+        now: Instant,
+    ) {
+        self.providers.clear();
+        let known = std::mem::take(&mut self.seeds);
+        // Most seeds have one provider. Sharing its set saves several megabytes per copy of a large list.
+        let mut only_provider = Arc::new(BTreeSet::new());
+
+        for (addr, label) in seeds {
+            if let Some(listing) = self.seeds.get_mut(&addr) {
+                Arc::make_mut(&mut listing.by).insert(label);
+                continue;
+            }
+
+            if !only_provider.contains(&label) {
+                only_provider = Arc::new(BTreeSet::from([label]));
+            }
+            let since = known.get(&addr).map_or(now, |known| known.since);
+            let by = only_provider.clone();
+            self.seeds.insert(addr, SeedListing { since, by });
+        }
+    }
+
+    pub(crate) fn set_unheard_provider(&mut self, is_unheard: bool) {
+        self.has_unheard_provider = is_unheard;
+    }
+
+    pub(crate) fn has_unheard_provider(&self) -> bool {
+        self.has_unheard_provider
+    }
+
+    pub(crate) fn seeds(&self) -> &Seeds {
+        &self.seeds
+    }
+
+    /// Returns the listed addresses, if the last poll of every provider shows that it lists no others.
+    pub(crate) fn complete_seeds(&self) -> Option<BTreeSet<SocketAddr>> {
+        if self.providers.is_empty() {
+            return (!self.has_unheard_provider).then(|| self.seeds.keys().copied().collect());
+        }
+
+        let mut listed = BTreeSet::new();
+        for provider in &self.providers {
+            if provider.is_complete() {
+                listed.extend(provider.addrs());
+            } else if provider.last_poll() != LastPoll::Absent {
+                return None;
+            }
+        }
+        Some(listed)
+    }
+
+    pub(crate) fn coverage(&self) -> SeedCoverage {
+        let mut coverage = SeedCoverage::default();
+        for provider in &self.providers {
+            coverage.is_first_poll_running |= provider.last_poll() == LastPoll::None;
+            coverage.has_outage |= provider.has_outage();
+            coverage.is_outdated |= provider.has_answered() && provider.is_failing();
+            coverage.unresolved_since = coverage.unresolved_since.max(provider.unresolved_since());
+        }
+        coverage
+    }
+
+    /// Returns the addresses and ids of the running instances that are clearly older than this host, and that are
+    /// unreachable at all their addresses.
+    pub(crate) fn older_instances(
+        &self,
+        is_unreachable: impl Fn(SocketAddr) -> bool,
+    ) -> BTreeMap<SocketAddr, String> {
+        let mut unreachable = BTreeMap::new();
+        let mut reached = BTreeSet::new();
+        for seed in self.providers.iter().flat_map(|provider| provider.seeds()) {
+            let Some(id) = &seed.older_instance else {
+                continue;
+            };
+            if is_unreachable(seed.addr) {
+                unreachable.insert(seed.addr, id.clone());
+            } else {
+                reached.insert(id);
+            }
+        }
+
+        unreachable.retain(|_, id| !reached.contains(&*id));
+        unreachable
+    }
+
+    /// Returns the gossip tag that names the providers whose polling the agents share, and which of them are failing.
+    pub(crate) fn announcement(&self) -> Option<String> {
+        let providers = self.providers.iter();
+        let shared = providers.filter(|provider| provider.traits().is_rationed);
+        poll_schedule::announcement(shared.map(|provider| (provider.spec(), provider.is_failing())))
+    }
+}
+
+/// Returns how current each seed is. Gossip uses those times to tell whether a listing is about the node that is at an
+/// address now, or about an earlier one.
+pub fn listings(providers: &[Arc<ProviderSeeds>]) -> SeedListings {
+    let mut listings = SeedListings::default();
+    for provider in providers {
+        for seed in provider.seeds() {
+            let latest = listings
+                .listed_at
+                .entry(seed.addr)
+                .or_insert(seed.listed_at);
+            *latest = seed.listed_at.max(*latest);
+        }
+
+        // A provider that has yet to answer may still list this node's cluster, whatever its kind.
+        listings.finds_all_hosts |= provider.traits().finds_all_hosts || !provider.has_answered();
+    }
+    listings
+}
+
+#[cfg(test)]
+mod tests;

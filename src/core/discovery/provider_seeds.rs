@@ -1,0 +1,233 @@
+//! What the polls of one provider have shown so far.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    time::{Duration, Instant, SystemTime},
+};
+
+/// Time for which an address is kept while other names resolve but some do not. A name may fail for ever, and a dead
+/// address counts towards the server limit.
+const KEEP_UNRESOLVED: Duration = Duration::from_mins(10);
+/// No earlier address is kept beyond this number of seeds, which is the largest result of a poll.
+const MAX_SEEDS: usize = 16_384;
+/// An instance that was launched this long before this host is not part of the same start, and has had time to boot.
+const CLEARLY_OLDER: Duration = Duration::from_mins(5);
+
+/// The properties of a provider on which rules depend.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct ProviderTraits {
+    /// True if the list is part of the configuration, so that it still names hosts that are gone.
+    pub is_fixed: bool,
+    /// False if the list may be written by hand, and name only some of the hosts.
+    pub finds_all_hosts: bool,
+    /// True if all agents share one API quota.
+    pub is_rationed: bool,
+}
+
+/// How a poll ended.
+#[derive(Debug, Clone)]
+pub enum PollResult {
+    /// The provider lists exactly these addresses.
+    Complete(Listing),
+    /// The provider lists these addresses, and perhaps others.
+    Partial(Listing, Gap),
+    /// None of the provider's names exists. It lists no host, but that may be a mistake, so its seeds stay in use.
+    Absent,
+    Failed,
+}
+
+/// The reason why a result is partial.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Gap {
+    /// Some names could not be looked up, which may never change.
+    Unresolved,
+    /// The platform has an outage that hides some of its hosts.
+    Outage,
+}
+
+/// The hosts that a poll has found.
+#[derive(Debug, Clone, Default)]
+pub struct Listing {
+    /// Distinct addresses, in the provider's order.
+    pub addrs: Vec<SocketAddr>,
+    /// The instances that are running, and whose age is known.
+    pub running: BTreeMap<SocketAddr, RunningInstance>,
+    /// When this host was launched.
+    pub own_launch: Option<SystemTime>,
+}
+
+/// An instance that a cloud lists as running.
+#[derive(Debug, Clone)]
+pub struct RunningInstance {
+    pub id: String,
+    pub launched: SystemTime,
+}
+
+/// The seeds of one provider. Pass it the result of each poll.
+#[derive(Debug, Clone)]
+pub struct ProviderSeeds {
+    name: &'static str,
+    spec: String,
+    traits: ProviderTraits,
+    seeds: Vec<KnownSeed>,
+    last_poll: LastPoll,
+    has_answered: bool,
+    /// What the last successful poll lacked.
+    gap: Option<Gap>,
+    /// When the first poll after the last complete one began.
+    incomplete_since: Option<Instant>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum LastPoll {
+    None,
+    Listed,
+    Absent,
+    Failed,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct KnownSeed {
+    pub(super) addr: SocketAddr,
+    /// When the last poll that returned the address began. A result may describe any moment during its poll.
+    pub(super) listed_at: Instant,
+    /// Since when partial results have lacked the address.
+    omitted_since: Option<Instant>,
+    /// The id of the running instance at the address, if that is clearly older than this host.
+    pub(super) older_instance: Option<String>,
+}
+
+impl ProviderSeeds {
+    /// Creates the state before the first poll. `name` is only displayed, and `spec` identifies the provider.
+    pub fn new(name: &'static str, spec: String, traits: ProviderTraits) -> Self {
+        Self {
+            name,
+            spec,
+            traits,
+            seeds: Vec::new(),
+            last_poll: LastPoll::None,
+            has_answered: false,
+            gap: None,
+            incomplete_since: None,
+        }
+    }
+
+    /// Continues from the `earlier` state of the same provider, after a reload of the configuration.
+    pub fn restore(&mut self, earlier: &Self) {
+        *self = Self {
+            traits: self.traits,
+            ..earlier.clone()
+        };
+    }
+
+    /// Records the result of the poll that started at `began`.
+    pub fn handle_poll(&mut self, result: PollResult, began: Instant) {
+        match result {
+            PollResult::Complete(listing) => self.record_listing(listing, None, began),
+            PollResult::Partial(listing, gap) => self.record_listing(listing, Some(gap), began),
+            PollResult::Absent => self.last_poll = LastPoll::Absent,
+            PollResult::Failed => self.last_poll = LastPoll::Failed,
+        }
+
+        if self.is_complete() {
+            self.incomplete_since = None;
+        } else {
+            self.incomplete_since.get_or_insert(began);
+        }
+    }
+
+    /// Returns the addresses of the last successful poll, followed by the earlier ones that it may have missed.
+    pub fn addrs(&self) -> impl Iterator<Item = SocketAddr> {
+        self.seeds.iter().map(|seed| seed.addr)
+    }
+
+    /// Returns true if the last poll has returned the provider's whole list.
+    pub fn is_complete(&self) -> bool {
+        self.last_poll == LastPoll::Listed && self.gap.is_none()
+    }
+
+    /// Returns true if any poll has succeeded.
+    pub fn has_answered(&self) -> bool {
+        self.has_answered
+    }
+
+    /// Returns true if an outage hid some hosts from the last successful poll.
+    pub fn has_outage(&self) -> bool {
+        self.gap == Some(Gap::Outage)
+    }
+
+    pub fn spec(&self) -> &str {
+        &self.spec
+    }
+
+    pub fn traits(&self) -> ProviderTraits {
+        self.traits
+    }
+
+    pub(super) fn name(&self) -> &'static str {
+        self.name
+    }
+
+    pub(super) fn seeds(&self) -> &[KnownSeed] {
+        &self.seeds
+    }
+
+    pub(super) fn last_poll(&self) -> LastPoll {
+        self.last_poll
+    }
+
+    pub(super) fn is_failing(&self) -> bool {
+        matches!(self.last_poll, LastPoll::Absent | LastPoll::Failed)
+    }
+
+    /// Returns since when the list has been incomplete, if some of its names are unresolved.
+    pub(super) fn unresolved_since(&self) -> Option<Instant> {
+        match self.gap? {
+            Gap::Unresolved => self.incomplete_since,
+            Gap::Outage => None,
+        }
+    }
+
+    fn record_listing(&mut self, listing: Listing, gap: Option<Gap>, began: Instant) {
+        let listed = listing.addrs.iter().map(|addr| KnownSeed {
+            addr: *addr,
+            listed_at: began,
+            omitted_since: None,
+            older_instance: listing.older_instance(*addr),
+        });
+        let earlier = std::mem::replace(&mut self.seeds, listed.collect());
+        if let Some(gap) = gap {
+            self.keep_omitted(earlier, gap, began);
+        }
+
+        self.last_poll = LastPoll::Listed;
+        self.has_answered = true;
+        self.gap = gap;
+    }
+
+    /// Appends the `earlier` seeds that a partial result lacks, the most recently listed first.
+    fn keep_omitted(&mut self, mut earlier: Vec<KnownSeed>, gap: Gap, now: Instant) {
+        let listed: BTreeSet<_> = self.addrs().collect();
+        earlier.retain(|seed| !listed.contains(&seed.addr));
+        earlier.sort_by_key(|seed| Reverse(seed.listed_at));
+
+        for mut seed in earlier {
+            let omitted_since = *seed.omitted_since.get_or_insert(now);
+            let has_expired = gap == Gap::Unresolved && now >= omitted_since + KEEP_UNRESOLVED;
+            if !has_expired && self.seeds.len() < MAX_SEEDS {
+                self.seeds.push(seed);
+            }
+        }
+    }
+}
+
+impl Listing {
+    /// Returns the id of the instance at `addr`, if it is clearly older than this host. One of unknown age may be booting.
+    fn older_instance(&self, addr: SocketAddr) -> Option<String> {
+        let instance = self.running.get(&addr)?;
+        let head_start = self.own_launch?.duration_since(instance.launched).ok()?;
+        (head_start >= CLEARLY_OLDER).then(|| instance.id.clone())
+    }
+}
