@@ -39,6 +39,7 @@ use minicbor::{Decode, Encode};
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::intent::Intent;
 use self::{
     abandoned::{EndCheck, Rivalry},
     announcement::Readiness,
@@ -50,7 +51,6 @@ use self::{
     renewal::{Renewal, RenewalView},
     schedule::{BallotSchedule, Proposal},
 };
-pub(crate) use self::{departures::Listing, intent::Intent};
 pub use self::{
     departures::{digest, is_retirement_known},
     intent::{Participation, SuccessionRequest},
@@ -62,6 +62,7 @@ pub use self::{
 };
 use crate::{
     bootstrap::{Cluster, ClusterId, DisplayList, InitialConfig},
+    discovery::Discovery,
     membership::{Member, Membership, ReservedTag},
     node::NodeId,
 };
@@ -95,7 +96,7 @@ pub(crate) struct SuccessionView<'a> {
     /// The cluster according to bootstrap.
     pub(crate) cluster: &'a Cluster,
     pub(crate) membership: &'a Membership,
-    pub(crate) listing: Listing<'a>,
+    pub(crate) discovery: &'a Discovery,
     /// True if gossip is encrypted, so that every member is trusted.
     pub(crate) has_key: bool,
     /// False if a server has listed the voters, or if this node's identity or state is in doubt.
@@ -687,7 +688,7 @@ impl Succession {
                 let policy = self.policy(consensus.list(), view);
                 let timeout = self.intent.replace_after;
                 self.departures
-                    .assess(&policy, &self.hosts, view.listing, timeout, now)
+                    .assess(&policy, &self.hosts, view.discovery, timeout, now)
             }
             Some(_) | None => Departures::default(),
         };
@@ -800,7 +801,7 @@ impl Succession {
 fn is_announced_by_listed_majority(list: &VoterList, view: &SuccessionView<'_>) -> bool {
     let confirms = |member: &Member| {
         member.status.is_active()
-            && view.listing.seeds.contains_key(&member.addr)
+            && view.discovery.seeds().contains_key(&member.addr)
             && announcement::list_of(member, view.cluster.id).as_ref() == Some(list)
     };
     list.has_majority(|id| view.membership.members.get(id).is_some_and(confirms))

@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use chronik_core::{
-    membership::ReservedTag, mode::VoterSource, node::NodeId, succession::HANDOVER_TIMEOUT,
-};
+use chronik_core::{mode::VoterSource, node::NodeId, succession::HANDOVER_TIMEOUT};
 use clap::{ArgGroup, Args};
 use serde::Deserialize;
 
@@ -115,7 +113,7 @@ pub(crate) async fn leave(
 
     // Without a server's list there is nothing to remove.
     let vote = if args.for_good && myself.driver.is_none() {
-        OwnVote::read(&client, &myself).await?
+        OwnVote::read(&client).await?
     } else {
         OwnVote::default()
     };
@@ -205,7 +203,7 @@ struct OwnVote {
 }
 
 impl OwnVote {
-    async fn read(client: &Client, myself: &api::LocalAgentInfo) -> Result<Self, CliError> {
+    async fn read(client: &Client) -> Result<Self, CliError> {
         #[derive(Deserialize)]
         struct Response {
             #[serde(flatten)]
@@ -217,6 +215,7 @@ impl OwnVote {
             quorum,
             voter_source,
         } = client.get_json("/v1/quorum").await?;
+        let info: serde_json::Value = client.get_json("/v1/info").await?;
         let decision = client.peek_bootstrap().await?;
 
         // Nobody could replace the only voter.
@@ -225,7 +224,7 @@ impl OwnVote {
         Ok(Self {
             is_kept_by_agents: can_retire || decision.serverless,
             can_retire,
-            is_handed_over: ReservedTag::Successor.of(&myself.tags).is_some(),
+            is_handed_over: info["config"]["replace_voters"] == true,
             is_needed: is_voter && quorum.voters_alive == quorum.required,
         })
     }

@@ -14,7 +14,7 @@ use crate::{
     membership_rpc::AgentStatusReport,
     node::{Endpoints, NodeId, Role, Tags},
     quorum::Quorum,
-    succession::{Inventory, Listing, SuccessionMessage},
+    succession::{Inventory, SuccessionMessage},
 };
 
 /// Maximum number of servers that an agent pings at once because it must be in direct contact with them to bootstrap.
@@ -29,10 +29,7 @@ macro_rules! surroundings {
         Surroundings {
             bootstrap: &$machine.bootstrap,
             membership: &$machine.membership,
-            listing: Listing {
-                seeds: &$machine.seeds.listed,
-                is_complete: !$machine.seeds.wait.coverage.is_partial,
-            },
+            discovery: &$machine.seeds.discovery,
             has_key: $machine.gossip.keyring().is_some(),
             is_duplicate: $machine.duplicate.is_some(),
         }
@@ -77,7 +74,12 @@ impl Machine {
         } else {
             Vec::new()
         };
-        let protocols = self.gossip.check_protocols(&seeds_to_check, now);
+        let mut protocols = self.gossip.check_protocols(&seeds_to_check, now);
+        if may_bootstrap {
+            protocols.unreachable = self
+                .peer_view_builder()
+                .unreachable_older_instances(&peer_view.unanswered_seeds);
+        }
         // An incompatible peer may have a vote. Counting it also lets an operator declare it gone.
         peer_view
             .counted
@@ -87,7 +89,7 @@ impl Machine {
         let seed_peers = self
             .membership
             .active()
-            .filter(|member| self.seeds.listed.contains_key(&member.addr));
+            .filter(|member| self.seeds.discovery.seeds().contains_key(&member.addr));
         self.bootstrap
             .set_seed_peers(seed_peers.map(|member| member.id).collect());
 
@@ -101,7 +103,8 @@ impl Machine {
             .map(|agent| agent.id);
         self.bootstrap.set_running_servers(running);
         self.bootstrap.set_protocols(protocols);
-        self.bootstrap.set_seed_coverage(self.seeds.wait.coverage);
+        self.bootstrap
+            .set_seed_coverage(self.seeds.discovery.coverage());
         self.bootstrap.handle_sightings(peer_view, now);
 
         self.refresh_tracker.mark_seen(self.membership.index);

@@ -3,10 +3,11 @@
 
 use crate::{
     bootstrap::{Bootstrap, Cluster, Successors, Voter, VoterName},
+    discovery::Discovery,
     membership::Membership,
     mode::VoterSource,
     node::{Endpoints, NodeId},
-    succession::{Listing, Participation, Succession, SuccessionView, VoterListReport},
+    succession::{Participation, Succession, SuccessionView, VoterListReport},
 };
 
 /// The parts of the machine that the succession reads.
@@ -14,7 +15,7 @@ use crate::{
 pub(super) struct Surroundings<'a> {
     pub(super) bootstrap: &'a Bootstrap,
     pub(super) membership: &'a Membership,
-    pub(super) listing: Listing<'a>,
+    pub(super) discovery: &'a Discovery,
     pub(super) has_key: bool,
     /// True while another agent uses this node's id.
     pub(super) is_duplicate: bool,
@@ -29,7 +30,7 @@ impl<'a> Surroundings<'a> {
         Some(SuccessionView {
             cluster,
             membership: self.membership,
-            listing: self.listing,
+            discovery: self.discovery,
             has_key: self.has_key,
             may_change: !is_in_doubt && self.source(succession) == VoterSource::Agents,
             has_had_server: self.bootstrap.has_had_server(),

@@ -17,18 +17,11 @@ use super::{
     voter_hosts::VoterHosts,
 };
 use crate::{
-    bootstrap::{Cluster, SeedListing},
+    bootstrap::Cluster,
+    discovery::Discovery,
     membership::{Membership, ReservedTag},
     node::NodeId,
 };
-
-/// The addresses that the providers list.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Listing<'a> {
-    pub(crate) seeds: &'a BTreeMap<SocketAddr, SeedListing>,
-    /// False if a provider's latest lookup has failed, even in part.
-    pub(crate) is_complete: bool,
-}
 
 /// One voter's evidence about the others.
 #[derive(Debug, Default)]
@@ -45,7 +38,7 @@ impl Departures {
         &self,
         policy: &Policy<'_>,
         hosts: &VoterHosts,
-        listing: Listing<'_>,
+        discovery: &Discovery,
         timeout: Option<Duration>,
         now: Instant,
     ) -> Self {
@@ -59,14 +52,21 @@ impl Departures {
 
             // Without a majority, this agent may be the one that is cut off.
             let is_down = !policy.is_live(&voter) && policy.has_live_majority();
-            if !is_down || may_be_listed(voter, policy.membership, listing) {
+            if !is_down {
+                continue;
+            }
+            let seeds = discovery.complete_seeds();
+            if seeds
+                .as_ref()
+                .is_some_and(|seeds| may_be_listed(voter, policy.membership, seeds))
+            {
                 continue;
             }
 
             // A failed lookup neither starts nor completes the wait.
             let since = match self.unlisted_since.get(&voter) {
                 Some(since) => *since,
-                None if listing.is_complete => now,
+                None if seeds.is_some() => now,
                 None => continue,
             };
             next.unlisted_since.insert(voter, since);
@@ -76,7 +76,7 @@ impl Departures {
             };
             if now < due_at {
                 next.due_at = Some(next.due_at.map_or(due_at, |other| other.min(due_at)));
-            } else if listing.is_complete {
+            } else if seeds.is_some() {
                 next.gone.insert(voter, Departure::Unlisted);
             }
         }
@@ -137,14 +137,12 @@ fn proof_of_departure(voter: NodeId, policy: &Policy<'_>, hosts: &VoterHosts) ->
 }
 
 /// Returns true if a seed at which no agent answers may be the host of `voter`.
-fn may_be_listed(voter: NodeId, membership: &Membership, listing: Listing<'_>) -> bool {
+fn may_be_listed(voter: NodeId, membership: &Membership, seeds: &BTreeSet<SocketAddr>) -> bool {
     let answering: BTreeSet<_> = membership.active().map(|member| member.addr).collect();
 
     match membership.members.get(&voter) {
-        Some(member) => {
-            listing.seeds.contains_key(&member.addr) && !answering.contains(&member.addr)
-        }
-        None => listing.seeds.keys().any(|seed| !answering.contains(seed)),
+        Some(member) => seeds.contains(&member.addr) && !answering.contains(&member.addr),
+        None => !seeds.is_subset(&answering),
     }
 }
 

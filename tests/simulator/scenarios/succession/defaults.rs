@@ -12,7 +12,7 @@ use super::{
     Cluster, FOUNDERS, SECOND,
     group::{Group, instance},
 };
-use crate::world::{HostIndex, Simulation, servers::REPLACE_AFTER};
+use crate::world::{HostIndex, Simulation, discovery::PollMutant, servers::REPLACE_AFTER};
 
 const SURVIVOR: HostIndex = FOUNDERS[0];
 const MISSING: HostIndex = FOUNDERS[2];
@@ -83,26 +83,27 @@ fn failed_voter_is_replaced_ten_minutes_after_it_was_last_listed() {
     group.assert_reaches_full_quorum();
 }
 
-/// One of the two live voters cannot tell, so there is no majority for the replacement.
+/// The missing voter's name is listed throughout, but cannot be looked up.
 #[test]
 fn failed_lookup_is_no_evidence_that_a_voter_is_unlisted() {
-    let mut group = group_with_spare();
-    group.power_off(&[MISSING]);
-    list_only_running_hosts(&mut group);
-    group.run_for(10 * SECOND);
+    for mutant in [None, Some(PollMutant::PartialIsComplete)] {
+        let mut group = group_with_spare();
+        let all = group
+            .existing
+            .iter()
+            .copied()
+            .map(Simulation::addr_of)
+            .collect();
+        group.power_off(&[MISSING]);
 
-    group
-        .cluster
-        .world
-        .drive_machine(SURVIVOR, |machine, _| machine.note_partial_seeds(true));
-    group.cluster.world.run_for(REPLACE_AFTER + 30 * SECOND);
-    assert!(is_voter(&group, MISSING));
+        let Cluster { world, hosts, .. } = &mut group.cluster;
+        world.poll_mutant = mutant;
+        world.fail_lookups(hosts, &[MISSING]);
+        world.list_in_provider(hosts, all);
+        world.run_for(REPLACE_AFTER + 90 * SECOND);
 
-    group
-        .cluster
-        .world
-        .drive_machine(SURVIVOR, |machine, _| machine.note_partial_seeds(false));
-    group.assert_reaches_full_quorum();
+        assert_eq!(is_voter(&group, MISSING), mutant.is_none(), "{mutant:?}");
+    }
 }
 
 /// The address stays listed, but belongs to the new node.
