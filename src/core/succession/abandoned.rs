@@ -62,6 +62,10 @@ impl EndCheck {
 
         let gone = inventory.gone_voters(hosts, scope, membership);
         if !list.has_majority(|voter| !gone.contains(voter)) {
+            tracing::warn!(
+                cluster = %cluster_id,
+                "most voters of this host's cluster are terminated, so it joins the one that has replaced it"
+            );
             self.ended = Some((cluster_id, list.index));
         }
     }
