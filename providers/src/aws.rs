@@ -49,9 +49,10 @@ pub use self::{
     s3_access::S3Access,
 };
 use crate::{
-    discover::{Cadence, Discover, DiscoverError, FailureKind, Presence, Seeds},
+    discover::{Cadence, Discover, Presence},
     lookup::{ListKind, Lookup, LookupError, to_public},
     registration::{Registration, Source},
+    seeds::{DiscoverError, FailureKind, Seeds},
     spec::error::SpecError,
 };
 

@@ -1,14 +1,13 @@
-//! Defines [`Discover`], the trait through which a provider is polled, with its results, errors and poll intervals.
+//! Defines [`Discover`], the trait through which a provider is polled, with its poll intervals.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::SocketAddr,
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
 use async_trait::async_trait;
 
-use crate::lookup::{ListKind, Lookup, LookupError};
+use crate::{
+    lookup::{ListKind, Lookup, LookupError},
+    seeds::{DiscoverError, Seeds},
+};
 
 /// A source of seed addresses that is polled repeatedly.
 #[async_trait]
@@ -63,7 +62,7 @@ pub trait Discover: Send + Sync {
         false
     }
 
-    /// Looks up instances by [`Instance::id`], whether or not they still match the spec. An id that is missing from the
+    /// Looks up instances by [`Instance::id`](crate::Instance::id), whether or not they still match the spec. An id that is missing from the
     /// result is [`Presence::Unknown`].
     ///
     /// # Errors
@@ -82,7 +81,7 @@ pub trait Discover: Send + Sync {
         Ok(Vec::new())
     }
 
-    /// Returns, by [`Instance::id`], opaque references to everything that could outlive a live instance with its data.
+    /// Returns, by [`Instance::id`](crate::Instance::id), opaque references to everything that could outlive a live instance with its data.
     /// They can be stored for [`Self::remains`]. The volumes of an id that is missing from the result are unknown.
     ///
     /// # Errors
@@ -138,71 +137,6 @@ pub enum TerminationNotice {
     SpotInterruption,
     /// The instance's Auto Scaling group terminates it once its lifecycle hooks are complete.
     AutoScaling,
-}
-
-/// The result of a successful poll.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Seeds {
-    /// Distinct addresses, in the provider's order of preference. An empty list is not an error.
-    pub addrs: Vec<SocketAddr>,
-    /// How long the source says that the result stays valid (the lowest TTL of the records used); `None` if the source
-    /// does not say.
-    pub valid_for: Option<Duration>,
-    /// Non-fatal problems encountered during the poll, one line each.
-    pub warnings: Vec<String>,
-    /// The cloud instance behind each address, if the provider has that information.
-    pub instances: BTreeMap<SocketAddr, Instance>,
-}
-
-/// A cloud machine, as reported by its provider.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Instance {
-    /// The provider's unique id for the machine, which is never reused: `i-0123456789abcdef0`.
-    pub id: String,
-    /// The machine's state as the provider names it: `running`.
-    pub state: String,
-    /// The availability zone (failure domain) within the region: `eu-central-1a`.
-    pub zone: Option<String>,
-}
-
-impl Seeds {
-    /// The start of a warning that an outage hides part of the source. Such a list serves to join a cluster, but does
-    /// not show that none exists.
-    pub const PARTIAL: &str = "the list is partial";
-
-    /// Appends the addresses that are not listed yet.
-    pub fn extend(&mut self, addrs: impl IntoIterator<Item = SocketAddr>) {
-        let mut listed: BTreeSet<_> = self.addrs.iter().copied().collect();
-        for addr in addrs {
-            let is_new = listed.insert(addr);
-            if is_new {
-                self.addrs.push(addr);
-            }
-        }
-    }
-}
-
-/// The category of a failed poll, which tells the caller how to react.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum FailureKind {
-    /// The source did not respond, or its response was invalid. Retry with backoff.
-    Unavailable,
-    /// The source is rate limiting requests. Reduce the poll rate immediately.
-    Throttled,
-    /// The source rejected the request, or the configuration is unusable. The failure lasts until an operator fixes it.
-    Rejected,
-}
-
-/// A poll that failed.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{provider}: {message}")]
-pub struct DiscoverError {
-    /// The provider's name, as in `provider=NAME`.
-    pub provider: &'static str,
-    /// The category of the failure, which tells the caller how to react.
-    pub kind: FailureKind,
-    /// A one-line description of what failed and how to fix it.
-    pub message: String,
 }
 
 /// The intervals at which a source should be polled.

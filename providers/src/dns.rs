@@ -29,10 +29,11 @@ use self::{
 };
 use crate::{
     address::Address,
-    discover::{Cadence, Discover, DiscoverError, Seeds},
+    discover::{Cadence, Discover},
     lookup::{ListKind, Lookup, LookupError, to_public},
     registration::{Registration, Source},
     sanitize::one_line,
+    seeds::{DiscoverError, Seeds},
     spec::error::SpecError,
 };
 

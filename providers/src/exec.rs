@@ -7,11 +7,12 @@ use async_trait::async_trait;
 
 use crate::{
     address_list, command,
-    discover::{Cadence, Discover, DiscoverError, Seeds},
+    discover::{Cadence, Discover},
     lookup::{Lookup, LookupError, to_public},
     redact::mask,
     registration::{Registration, Source},
     resolve_hosts::HostNameResolver,
+    seeds::{DiscoverError, Seeds},
     spec::{
         error::SpecError,
         keys::{Keys, Schema},

@@ -13,11 +13,12 @@ use tokio::sync::Semaphore;
 
 use crate::{
     address_list,
-    discover::{Cadence, Discover, DiscoverError, Seeds},
+    discover::{Cadence, Discover},
     expand_path::expand_path,
     lookup::{ListKind, Lookup, LookupError, to_public},
     registration::{Registration, Source},
     resolve_hosts::HostNameResolver,
+    seeds::{DiscoverError, Seeds},
     spec::{
         error::SpecError,
         keys::{Keys, Schema},

@@ -10,8 +10,8 @@ use crate::aws;
 #[cfg(feature = "dns")]
 use crate::dns;
 use crate::{
-    discover::{DiscoverError, Seeds},
     registry::Spec,
+    seeds::{DiscoverError, Seeds},
     spec::{REDACTED, error::SpecError},
 };
 

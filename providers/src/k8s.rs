@@ -25,10 +25,11 @@ use self::{
     pod_watch::{PodQuery, PodWatch},
 };
 use crate::{
-    discover::{Cadence, Discover, DiscoverError, Presence, Seeds},
+    discover::{Cadence, Discover, Presence},
     expand_path::expand_path,
     lookup::ListKind,
     registration::{Registration, Source},
+    seeds::{DiscoverError, Seeds},
     spec::{
         error::SpecError,
         keys::{Keys, Schema},

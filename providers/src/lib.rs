@@ -43,6 +43,7 @@ mod registry;
 mod resolve_hosts;
 mod sanitize;
 mod secret;
+mod seeds;
 mod spec;
 mod static_list;
 mod suggest;
@@ -58,11 +59,10 @@ pub use crate::k8s::StatefulSet;
 pub use crate::{
     address::{Address, AddressFault, Host, HostName, parse_port},
     custom::Options,
-    discover::{
-        Cadence, Discover, DiscoverError, FailureKind, Instance, Presence, Seeds, TerminationNotice,
-    },
+    discover::{Cadence, Discover, Presence, TerminationNotice},
     expand_path::expand_path,
     registry::{Registry, Spec},
+    seeds::{DiscoverError, FailureKind, Instance, Seeds},
     spec::{error::SpecError, pairs::GrammarFault},
     suggest::{misspelling_of, nearest},
     validate_poll_results::Reach,

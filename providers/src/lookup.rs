@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeMap, net::SocketAddr, time::SystemTime};
 
-use crate::discover::{DiscoverError, FailureKind, Seeds};
+use crate::seeds::{DiscoverError, FailureKind, Seeds};
 
 /// The result of a successful poll.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -13,8 +13,9 @@ use futures_util::future::try_join_all;
 use mdns_sd::{ServiceDaemon, ServiceEvent};
 
 use crate::{
-    discover::{Cadence, Discover, DiscoverError, FailureKind, Seeds},
+    discover::{Cadence, Discover},
     registration::{Registration, Source},
+    seeds::{DiscoverError, FailureKind, Seeds},
     spec::{
         error::SpecError,
         keys::{Keys, Schema},

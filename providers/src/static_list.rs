@@ -12,10 +12,11 @@ use async_trait::async_trait;
 
 use crate::{
     address::{self, Address, AddressFault, Host},
-    discover::{Cadence, Discover, DiscoverError, Seeds},
+    discover::{Cadence, Discover},
     lookup::{ListKind, Lookup, LookupError, to_public},
     registration::{Registration, Source},
     resolve_hosts::HostNameResolver,
+    seeds::{DiscoverError, Seeds},
     spec::{
         error::SpecError,
         keys::{Keys, Schema},

@@ -11,9 +11,10 @@ use async_trait::async_trait;
 use tokio::time::timeout;
 
 use crate::{
-    discover::{Cadence, Discover, DiscoverError, FailureKind, Presence, Seeds},
+    discover::{Cadence, Discover, Presence},
     lookup::{ListKind, Lookup, LookupError, to_public},
     sanitize::one_line,
+    seeds::{DiscoverError, FailureKind, Seeds},
 };
 
 /// Timeout for any poll. It exceeds the longest timeout that a provider applies itself: 10 s for a command plus 16 s to

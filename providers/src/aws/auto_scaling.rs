@@ -12,7 +12,7 @@ use super::{
     sdk_config,
     spec::{Credentials, Service},
 };
-use crate::discover::FailureKind;
+use crate::seeds::FailureKind;
 
 /// Maximum number of pages in a listing, at 50 instances each.
 const MAX_PAGES: usize = 200;

@@ -10,7 +10,7 @@ use aws_smithy_runtime_api::client::http::SharedHttpClient;
 use rustls_pki_types::{CertificateDer, pem::PemObject};
 
 use super::{env_and_profile::Settings, error::AwsPollError};
-use crate::{discover::FailureKind, environment::env_var};
+use crate::{environment::env_var, seeds::FailureKind};
 
 /// The TLS trust settings. Holds a dedicated HTTP client if a custom CA bundle is configured.
 pub(crate) struct AwsCaBundle {

@@ -23,7 +23,7 @@ use super::{
     spec::{self, AccessKeys, Service},
 };
 use crate::{
-    discover::FailureKind, environment::env_var, error_chain::format_error_chain,
+    environment::env_var, error_chain::format_error_chain, seeds::FailureKind,
     spec::error::SpecError,
 };
 

@@ -18,9 +18,9 @@ use super::{
     spec::EcsTaskFilter,
 };
 use crate::{
-    discover::{FailureKind, Instance as InstanceInfo, Seeds},
     lookup::Lookup,
     sanitize::one_line_excerpt,
+    seeds::{FailureKind, Instance as InstanceInfo, Seeds},
 };
 
 /// Maximum number of API calls per poll, the same as the page limit for EC2 instances.

@@ -15,7 +15,7 @@ use aws_smithy_runtime_api::client::result::DispatchFailure;
 
 use super::{proxy, spec::Service};
 use crate::{
-    discover::FailureKind, error_chain::format_error_chain, redact::mask, sanitize::one_line,
+    error_chain::format_error_chain, redact::mask, sanitize::one_line, seeds::FailureKind,
 };
 
 /// Maximum message length, in characters. An access denial includes about a thousand characters of encoded text that

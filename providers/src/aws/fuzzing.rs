@@ -26,7 +26,7 @@ use super::{
     spec::{Ec2InstanceFilter, SCHEMA},
 };
 use crate::{
-    discover::{DiscoverError, Seeds},
+    seeds::{DiscoverError, Seeds},
     spec::{keys::Keys, pairs},
 };
 

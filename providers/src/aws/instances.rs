@@ -20,9 +20,9 @@ use super::{
     spec::{AddrType, Ec2InstanceFilter},
 };
 use crate::{
-    discover::{FailureKind, Instance as InstanceInfo, Seeds},
     lookup::{Coverage, Lookup},
     sanitize::one_line_excerpt,
+    seeds::{FailureKind, Instance as InstanceInfo, Seeds},
 };
 
 /// Maximum number of pages per poll. At 1000 instances per page this exceeds what an account can have, so an endpoint
@@ -429,7 +429,7 @@ mod tests {
             (InstanceStateName::Running, Some(time)),
             (InstanceStateName::Stopped, None),
         ] {
-            let state = aws_sdk_ec2::types::InstanceState::builder().name(name);
+            let state = InstanceState::builder().name(name);
             let instance = Instance::builder()
                 .instance_id("i-1")
                 .private_ip_address("10.0.0.1")

@@ -14,7 +14,7 @@ use super::{
     credentials::add_hop_limit_hint, env_and_profile::Settings, error::AwsPollError,
     metadata::MetadataClient, spec::is_region,
 };
-use crate::{discover::FailureKind, environment::env_var, error_chain::format_error_chain};
+use crate::{environment::env_var, error_chain::format_error_chain, seeds::FailureKind};
 
 /// The environment variable in which ECS gives a task the URL of its metadata endpoint.
 const ECS_METADATA: &str = "ECS_CONTAINER_METADATA_URI_V4";

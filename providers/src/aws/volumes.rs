@@ -17,7 +17,7 @@ use super::{
     instances,
     spec::{Ec2InstanceFilter, Service},
 };
-use crate::{discover::FailureKind, sanitize::one_line_excerpt};
+use crate::{sanitize::one_line_excerpt, seeds::FailureKind};
 
 /// Maximum number of values in a filter.
 const MAX_FILTER_VALUES: usize = 200;

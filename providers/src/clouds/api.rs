@@ -7,9 +7,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::retry_after::{self, Pauses};
-use crate::{
-    discover::FailureKind, error_chain::format_error_chain, secret::Secret, spec::REDACTED,
-};
+use crate::{error_chain::format_error_chain, secret::Secret, seeds::FailureKind, spec::REDACTED};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

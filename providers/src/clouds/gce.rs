@@ -21,10 +21,11 @@ use super::{
     token::TokenSource,
 };
 use crate::{
-    discover::{FailureKind, Presence, Seeds},
+    discover::Presence,
     expand_path::expand_path,
     lookup::Coverage,
     registration::Registration,
+    seeds::{FailureKind, Seeds},
     spec::{
         error::SpecError,
         keys::{Keys, Schema},

@@ -13,11 +13,12 @@ use super::{
 };
 use crate::{
     address_list,
-    discover::{Cadence, Discover, DiscoverError, FailureKind, Seeds},
+    discover::{Cadence, Discover},
     lookup::{Lookup, LookupError, to_public},
     registration::{Registration, Source},
     resolve_hosts::HostNameResolver,
     secret::{Secret, SecretSource},
+    seeds::{DiscoverError, FailureKind, Seeds},
     spec::{
         REDACTED,
         error::SpecError,

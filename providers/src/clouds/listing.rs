@@ -9,9 +9,9 @@ use std::{
 use azure_core::time::parse_rfc3339;
 
 use crate::{
-    discover::{Instance, Seeds},
     lookup::{Coverage, Lookup},
     sanitize::{one_line, one_line_excerpt},
+    seeds::{Instance, Seeds},
 };
 
 /// The machines found so far in one poll.

@@ -14,9 +14,10 @@ use super::{
     token::TokenSource,
 };
 use crate::{
-    discover::{Cadence, Discover, DiscoverError, FailureKind, Presence, Seeds},
+    discover::{Cadence, Discover, Presence},
     lookup::{ListKind, Lookup, LookupError, to_public},
     registration::Source,
+    seeds::{DiscoverError, FailureKind, Seeds},
     spec::{REDACTED, error::SpecError, keys::Keys},
 };
 

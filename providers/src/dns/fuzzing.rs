@@ -31,7 +31,7 @@ use super::{
     socket::normalize,
     spec::Query,
 };
-use crate::discover::{DiscoverError, Seeds};
+use crate::seeds::{DiscoverError, Seeds};
 
 /// A fake network whose name server replies to each query with the next prepared response.
 struct FuzzDnsNetwork {

@@ -8,8 +8,8 @@ use kube::{
 };
 
 use crate::{
-    discover::{DiscoverError, FailureKind},
     sanitize::one_line,
+    seeds::{DiscoverError, FailureKind},
 };
 
 /// The provider's name.

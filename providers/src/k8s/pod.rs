@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use kube::api::DynamicObject;
 
 use super::client::is_object_name;
-use crate::{discover::Instance, sanitize::one_line_excerpt};
+use crate::{sanitize::one_line_excerpt, seeds::Instance};
 
 /// A node's zone. Since 1.35, Kubernetes copies this label to the node's pods by default.
 const ZONE_LABEL: &str = "topology.kubernetes.io/zone";

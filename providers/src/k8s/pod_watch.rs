@@ -28,7 +28,7 @@ use super::{
     node_zones::NodeZones,
     pod::Pod,
 };
-use crate::discover::{DiscoverError, FailureKind};
+use crate::seeds::{DiscoverError, FailureKind};
 
 /// Duration of one watch request, after which the API server ends it.
 const WATCH_SECONDS: u32 = 60;

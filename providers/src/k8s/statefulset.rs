@@ -8,7 +8,7 @@ use kube::{
 };
 
 use super::client::{self, Access, is_object_name};
-use crate::discover::{DiscoverError, FailureKind};
+use crate::seeds::{DiscoverError, FailureKind};
 
 /// A StatefulSet in the namespace of the default credentials, which in a pod is the pod's own.
 pub struct StatefulSet {

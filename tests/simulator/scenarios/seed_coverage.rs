@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use chronik_core::{
-    bootstrap::{Author, GoneTarget, SeedGate},
+    bootstrap::{Author, GoneTarget, Reason, SeedGate},
     node::Role,
 };
 
@@ -209,11 +209,7 @@ fn bootstraps_within(world: &mut Simulation, limit: Duration) -> bool {
 }
 
 fn causes(world: &Simulation) -> Vec<&'static str> {
-    world
-        .reasons(NEW[0])
-        .iter()
-        .map(|reason| reason.cause())
-        .collect()
+    world.reasons(NEW[0]).iter().map(Reason::cause).collect()
 }
 
 fn vouch_for_old_hosts(world: &mut Simulation) {

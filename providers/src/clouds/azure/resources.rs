@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::{
     clouds::{api::Page, listing::instance},
-    discover::Instance,
+    seeds::Instance,
 };
 
 /// One page of resources.

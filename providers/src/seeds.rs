@@ -1,0 +1,72 @@
+//! The public results of a poll: its seeds, or its error.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    time::Duration,
+};
+
+/// The result of a successful poll.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Seeds {
+    /// Distinct addresses, in the provider's order of preference. An empty list is not an error.
+    pub addrs: Vec<SocketAddr>,
+    /// How long the source says that the result stays valid (the lowest TTL of the records used); `None` if the source
+    /// does not say.
+    pub valid_for: Option<Duration>,
+    /// Non-fatal problems encountered during the poll, one line each.
+    pub warnings: Vec<String>,
+    /// The cloud instance behind each address, if the provider has that information.
+    pub instances: BTreeMap<SocketAddr, Instance>,
+}
+
+/// A cloud machine, as reported by its provider.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Instance {
+    /// The provider's unique id for the machine, which is never reused: `i-0123456789abcdef0`.
+    pub id: String,
+    /// The machine's state as the provider names it: `running`.
+    pub state: String,
+    /// The availability zone (failure domain) within the region: `eu-central-1a`.
+    pub zone: Option<String>,
+}
+
+impl Seeds {
+    /// The start of a warning that an outage hides part of the source. Such a list serves to join a cluster, but does
+    /// not show that none exists.
+    pub const PARTIAL: &str = "the list is partial";
+
+    /// Appends the addresses that are not listed yet.
+    pub fn extend(&mut self, addrs: impl IntoIterator<Item = SocketAddr>) {
+        let mut listed: BTreeSet<_> = self.addrs.iter().copied().collect();
+        for addr in addrs {
+            let is_new = listed.insert(addr);
+            if is_new {
+                self.addrs.push(addr);
+            }
+        }
+    }
+}
+
+/// The category of a failed poll, which tells the caller how to react.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FailureKind {
+    /// The source did not respond, or its response was invalid. Retry with backoff.
+    Unavailable,
+    /// The source is rate limiting requests. Reduce the poll rate immediately.
+    Throttled,
+    /// The source rejected the request, or the configuration is unusable. The failure lasts until an operator fixes it.
+    Rejected,
+}
+
+/// A poll that failed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{provider}: {message}")]
+pub struct DiscoverError {
+    /// The provider's name, as in `provider=NAME`.
+    pub provider: &'static str,
+    /// The category of the failure, which tells the caller how to react.
+    pub kind: FailureKind,
+    /// A one-line description of what failed and how to fix it.
+    pub message: String,
+}
