@@ -286,7 +286,7 @@ impl SeedCheckModel {
                     self.machine.gossip.set_seeds([], now);
                     self.machine
                         .gossip
-                        .set_seeds(self.machine.seeds.listed.keys().copied(), now);
+                        .set_seeds(self.machine.seeds.discovery.seeds().keys().copied(), now);
                 }
                 return self.end_dials(|_, _| Err(DialError::Refused));
             }

@@ -169,7 +169,7 @@ fn peer_view_of(members: &[&Member], now: Instant) -> bootstrap::PeerView {
     let builder = PeerViewBuilder {
         gossip: &gossip(now),
         membership: &membership,
-        seeds: &Seeds::new(),
+        discovery: &Discovery::default(),
         forgotten: &BTreeMap::new(),
         seed_wait: SeedWaitPolicy::default(),
         duplicate: None,
@@ -297,7 +297,8 @@ fn seed_of_no_known_member_counts_as_unresponsive() {
         addr(UNKNOWN),
         unknown_ipv6,
     ];
-    let seeds = peer_view::build_seed_list(&Seeds::new(), listed.map(Seed::from), now);
+    let mut discovery = Discovery::default();
+    discovery.set_seeds(listed.into_iter().map(|addr| (addr, "test".into())), now);
 
     let silent_seeds = |both_families| {
         let seed_wait = SeedWaitPolicy {
@@ -307,7 +308,7 @@ fn seed_of_no_known_member_counts_as_unresponsive() {
         let builder = PeerViewBuilder {
             gossip: &gossip,
             membership: &membership,
-            seeds: &seeds,
+            discovery: &discovery,
             forgotten: &forgotten,
             seed_wait,
             duplicate: None,
@@ -332,11 +333,12 @@ fn seed_keeps_the_time_at_which_it_was_first_listed() {
     let old = addr(3);
     let new = addr(5);
     let delisted = addr(1);
-    let before =
-        peer_view::build_seed_list(&Seeds::new(), [delisted, old].map(Seed::from), first_poll);
+    let mut machine = machine(first_poll);
+    machine.set_seeds([delisted, old], first_poll);
 
-    let after = peer_view::build_seed_list(&before, [old, new].map(Seed::from), second_poll);
+    machine.set_seeds([old, new], second_poll);
 
+    let after = machine.seeds.discovery.seeds();
     let listed_since: Vec<_> = after
         .iter()
         .map(|(seed, SeedListing { since, .. })| (*seed, *since))
@@ -362,11 +364,10 @@ fn peer_view_goes_stale_when_seeds_or_contact_change() {
     machine.bootstrap.handle_sightings(peer_view, now);
     assert!(!is_view_stale(&machine));
 
-    machine.seeds.listed =
-        peer_view::build_seed_list(&Seeds::new(), [Seed::from(addr(NEW_SEED))], now);
+    machine.set_seeds([addr(NEW_SEED)], now);
     assert!(is_view_stale(&machine), "a seed was added");
 
-    machine.seeds.listed.clear();
+    machine.set_seeds(Vec::<Seed>::new(), now);
     assert!(!is_view_stale(&machine), "the seeds are as before");
 
     let peer = machine.membership.members.get_mut(&id(PEER)).unwrap();
