@@ -97,7 +97,8 @@ pub const FLAGS: &[Flag] = &[
     Flag {
         name: "replace-voters",
         arity: FlagArity::Switch,
-        help: "In a cluster without a server, let this host take the place of a voter that is gone",
+        help: "Until a server lists its voters, replace those that stop or fail within seconds, and not only once \
+               they are permanently gone",
         default: None,
         set: |flags, given| given.store_one(&mut flags.replace_voters, parse_value::parse_bool),
         show: |flags| to_strings(flags.replace_voters.then_some(true)),
