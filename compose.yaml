@@ -13,7 +13,7 @@ x-agent: &agent
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
-  stop_grace_period: 5s
+  stop_grace_period: 30s
 
 services:
   agent-1:

@@ -19,7 +19,7 @@ x-agent: &agent
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
   restart: unless-stopped
-  stop_grace_period: 5s
+  stop_grace_period: 30s
 
 x-etcd: &etcd
   image: localhost/etcd-beside-agent:${ETCD_VERSION:-v3.5.33}

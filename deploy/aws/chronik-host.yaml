@@ -38,7 +38,7 @@ services:
     read_only: true
     network_mode: host
     restart: unless-stopped
-    stop_grace_period: 5s
+    stop_grace_period: 30s
     volumes: ["agent:/var/lib/chronik-agent", "run:/run/chronik-agent"]
 
   chronik:

@@ -23,7 +23,7 @@ x-agent: &agent
     CHRONIK_ADMIN_API_KEY: &api-key ${CHRONIK_ADMIN_API_KEY:?put a password for the admin API into .env}
   read_only: true
   restart: unless-stopped
-  stop_grace_period: 5s
+  stop_grace_period: 30s
 
 x-chronik: &chronik
   <<: *container

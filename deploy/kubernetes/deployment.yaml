@@ -35,6 +35,8 @@ spec:
       labels: {app: web, chronik-agent: web}
     spec:
       serviceAccountName: web
+      # The usual 30 s for the application, and then 30 s for the agent to hand its vote over.
+      terminationGracePeriodSeconds: 60
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532

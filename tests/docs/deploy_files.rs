@@ -288,6 +288,30 @@ fn systemd_unit_restarts_indefinitely() {
 }
 
 #[test]
+fn agent_has_time_to_hand_its_vote_over() {
+    let compose = "stop_grace_period: 30s";
+
+    for (file, setting) in [
+        ("README.md", "--stop-timeout 30 "),
+        ("compose.yaml", compose),
+        ("deploy/compose.yaml", compose),
+        ("deploy/chronik/compose.yaml", compose),
+        ("deploy/aws/chronik-host.yaml", compose),
+        ("deploy/aws/ecs-task.json", r#""stopTimeout": 30,"#),
+        (
+            "deploy/kubernetes/deployment.yaml",
+            "terminationGracePeriodSeconds: 60",
+        ),
+        ("deploy/systemd/chronik-agent.service", "TimeoutStopSec=30s"),
+    ] {
+        assert!(
+            repository_file(file).contains(setting),
+            "{file} lacks {setting}"
+        );
+    }
+}
+
+#[test]
 fn aws_policy_allows_one_action() {
     let policy: Value =
         serde_json::from_slice(&std::fs::read(deploy_path("aws/policy.json")).unwrap()).unwrap();
