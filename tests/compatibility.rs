@@ -10,6 +10,7 @@ mod openapi;
 mod rust_api_9312a66;
 mod rust_api_features;
 mod state;
+mod version;
 
 use std::{
     env, fs,
