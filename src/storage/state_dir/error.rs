@@ -97,7 +97,8 @@ fn remedy(error: &io::Error) -> &'static str {
         return "free some disk space";
     }
     if kind == io::ErrorKind::ReadOnlyFilesystem {
-        return "find out why the file system is mounted read-only, and mount it for writing";
+        return "find out why the file system is mounted read-only; if that is intended, \
+                as in a container, mount a writable volume there or choose another directory";
     }
 
     match Errno::from_io_error(error) {

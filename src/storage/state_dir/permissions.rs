@@ -53,12 +53,12 @@ pub(super) fn restrict_permissions(dir: &Path) -> Result<(), StateError> {
     }
 
     if is_open_to_others {
+        set_mode(dir, DIR_MODE)?;
         tracing::warn!(
             path = %dir.display(), was = format_args!("{mode:04o}"),
             "the state directory was accessible to other users; \
              its permissions have been restricted"
         );
-        set_mode(dir, DIR_MODE)?;
     }
     Ok(())
 }
