@@ -4,7 +4,8 @@
 //! An agent in quarantine leaves its stored identity untouched. It runs under a temporary id, and gossips under a derived
 //! cluster name, so it meets only other copies. It restarts in place when the verdict changes.
 //!
-//! The agent searches for the original, and the model-checked `storage/location/rule` gives the verdict.
+//! The agent searches for the original, and the model-checked `storage/location/rule` gives the verdict. It also says
+//! when a copy has nothing to protect, and becomes a new node by itself.
 
 mod held;
 mod search;
@@ -18,7 +19,7 @@ use std::{
 };
 
 use chronik_core::{
-    bootstrap::{BootstrapPolicy, EstablishedReport, NodeRecord, VoterRef},
+    bootstrap::{BootstrapPolicy, ClusterId, EstablishedReport, NodeRecord, VoterRef},
     gossip::MemberQuery,
     signing::NodeKey,
     wire::Encryption,
@@ -40,7 +41,7 @@ use crate::{
         files, key_file,
         location::{
             Location, LocationRecord, Step,
-            rule::{self, Verdict},
+            rule::{self, Evidence, Verdict},
         },
         state_dir::{StateDir, StateError},
     },
@@ -59,6 +60,7 @@ pub(super) struct Arrival {
     /// The place in which this agent is starting.
     here: Location,
     own_ips: Vec<IpAddr>,
+    unix_ms: u64,
     /// The stored node, if its state may not be used here without a search for its original. `None` if the state
     /// belongs here, or if no node is stored or readable.
     displaced: Option<NodeRecord>,
@@ -94,16 +96,11 @@ impl Arrival {
         let endpoints = core_settings::metadata(config, addr).endpoints;
         let here = Location::current(config, addr, endpoints, &own_ips);
 
-        // The files of the copied identity are moved aside before `Step::Join` is stored, so that `Step::Renew` is
-        // repeated after a crash in between.
         let mut stored = LocationRecord::read(dir);
         if let Some(record) = &stored
             && let Some(Step::Renew { adopt }) = record.step
         {
-            let next = LocationRecord::new(here.clone(), Some(Step::Join { adopt }));
-            files::move_identity_aside(dir, unix_ms).map_err(|error| write_error(dir, error))?;
-            next.write(dir).map_err(|error| write_error(dir, error))?;
-            stored = Some(next);
+            stored = Some(renew(dir, here.clone(), adopt, unix_ms)?);
         }
 
         // An unreadable node counts as none here. The caller reports it when it loads the state.
@@ -125,6 +122,7 @@ impl Arrival {
             record,
             here,
             own_ips,
+            unix_ms,
             displaced,
         })
     }
@@ -135,7 +133,8 @@ impl Arrival {
 
     /// Decides how the agent may start. State that belongs here starts freely. For displaced state, this searches for
     /// the original, which takes a few seconds. A node on which a cluster may depend is then held in quarantine, unless
-    /// the search concludes that its state was moved. Any other node starts freely, with a new id if it is a copy.
+    /// the search concludes that its state was moved, or that it can become a new node. Any other node starts freely,
+    /// with a new id if it is a copy.
     pub(super) async fn decide(
         self,
         state: &StateDir,
@@ -146,6 +145,7 @@ impl Arrival {
             record: mut previous_record,
             here,
             own_ips,
+            unix_ms,
             displaced,
         } = self;
 
@@ -193,13 +193,15 @@ impl Arrival {
             node,
             home: previous_record.home.clone(),
             here,
+            has_new_fingerprint,
             own_ips,
             bound: config.bind.ip(),
             peers: state.peers(),
             answers: BTreeMap::new(),
             listed_alive_since: None,
         };
-        let verdict = search_at_startup(&mut search, &mut previous_record, config, is_quick).await;
+        let (evidence, verdict) =
+            search_at_startup(&mut search, &mut previous_record, config, is_quick).await;
 
         // Such a node takes a new id only if its original is known to have run since the copy was made.
         if is_dispensable {
@@ -207,6 +209,12 @@ impl Arrival {
                 record: record_if_free,
                 is_copy: verdict == Verdict::Copied,
             });
+        }
+
+        let dir = &config.state_dir;
+        let renews = rule::renews(verdict, evidence, search.renewal(evidence, config));
+        if renews && !previous_record.awaits_exec() {
+            return start_as_new_node(dir, previous_record, search.here, unix_ms);
         }
         // If `exec` has been told to detach the server's data or to move it aside, the quarantine must finish that step
         // whatever the verdict is.
@@ -223,7 +231,6 @@ impl Arrival {
 
         // The node is held. The search has added its findings to `previous_record`. They must outlast a restart,
         // because an original that falls silent may only be rebooting.
-        let dir = &config.state_dir;
         previous_record
             .write(dir)
             .map_err(|error| write_error(dir, error))?;
@@ -274,6 +281,39 @@ pub(super) fn store_location(record: &LocationRecord, state_dir: &Path) {
     }
 }
 
+/// Carries out a stored [`Step::Renew`], and returns the new record. The files of the copied identity are moved aside
+/// before [`Step::Join`] is stored, so that the step is repeated after a crash in between.
+fn renew(
+    dir: &Path,
+    here: Location,
+    adopt: Option<ClusterId>,
+    unix_ms: u64,
+) -> Result<LocationRecord, StateError> {
+    files::move_identity_aside(dir, unix_ms).map_err(|error| write_error(dir, error))?;
+
+    let next = LocationRecord::new(here, Some(Step::Join { adopt }));
+    next.write(dir).map_err(|error| write_error(dir, error))?;
+    Ok(next)
+}
+
+/// Turns a copy without a server's data into a new node, which may only join.
+fn start_as_new_node(
+    dir: &Path,
+    mut copied: LocationRecord,
+    here: Location,
+    unix_ms: u64,
+) -> Result<Clearance, AgentError> {
+    copied.step = Some(Step::Renew { adopt: None });
+    copied.write(dir).map_err(|error| write_error(dir, error))?;
+
+    let record = Box::new(renew(dir, here, None, unix_ms)?);
+    tracing::info!(copy_of = %copied.home, "this copy continues as a new node");
+    Ok(Clearance::Free {
+        record,
+        is_copy: true,
+    })
+}
+
 /// Infers where a node ran before, if it has no location record but its directory has a recorded fingerprint.
 fn infer_home(state: &StateDir, node: Option<&NodeRecord>, here: &Location) -> Option<Location> {
     let node = node?;
@@ -302,7 +342,7 @@ async fn search_at_startup(
     record: &mut LocationRecord,
     config: &Config,
     is_quick: bool,
-) -> Verdict {
+) -> (Evidence, Verdict) {
     let began = now();
     let seeds = if is_quick {
         Some(Vec::new())
@@ -321,7 +361,7 @@ async fn search_at_startup(
         let original_may_appear = verdict == Verdict::Moved && !is_quick;
         let may_change = verdict == Verdict::ListedAlive || original_may_appear;
         if !may_change || began.elapsed() >= GRACE {
-            return verdict;
+            return (evidence, verdict);
         }
         sleep(RETRY_INTERVAL).await;
     }

@@ -52,6 +52,7 @@ use self::{
     schedule::{BallotSchedule, Proposal},
 };
 pub use self::{
+    announcement::announced_voters,
     departures::{digest, is_retirement_known},
     intent::{Participation, SuccessionRequest},
     inventory::{Inventory, InventoryRequest},

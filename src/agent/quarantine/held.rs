@@ -73,10 +73,14 @@ impl Quarantine {
                  run `chronik-agent clone detach` on one of them; ",
             );
         }
-        remedy.push_str(
-            "to join the cluster at this agent's seeds without this data, \
-             run `chronik-agent clone rejoin`",
-        );
+        remedy.push_str("to join the cluster at this agent's seeds without this data, ");
+        // `clone rejoin` relies on `exec` to move the data.
+        let only_polls = self.search.may_have_data(config) && !self.search.has_known_server(config);
+        remedy.push_str(if only_polls {
+            "stop the agent and the server, and move --state-dir and the server's data aside"
+        } else {
+            "run `chronik-agent clone rejoin`"
+        });
 
         let home = &self.record.home;
         let sign_of_copy = match self.verdict {
@@ -126,12 +130,14 @@ impl Quarantine {
             }
 
             // No request has arrived, so take the next automatic step, if there is one. The verdict `Copied` is final,
-            // so no search reviews it.
+            // so it needs further searches only if the copy may yet become a new node.
+            let is_final =
+                self.verdict == Verdict::Copied && self.may_have_data(&snapshot, &config);
             let result = if self.record.awaits_exec() {
                 self.follow_exec(&handle, &config).await
             } else if is_other_copy_detached(&snapshot, &config) {
                 self.follow_detached_copy(&snapshot, &config).await
-            } else if is_search_due && self.verdict != Verdict::Copied {
+            } else if is_search_due && !is_final {
                 last_search = now();
                 self.review_verdict(&snapshot, &config).await
             } else {
@@ -181,7 +187,13 @@ impl Quarantine {
     /// one.
     async fn review_verdict(&mut self, snapshot: &Snapshot, config: &Config) -> Result<(), String> {
         // The search also stores its findings, and fails if it cannot.
-        let (_, verdict) = self.search_once(snapshot, config).await?;
+        let (evidence, verdict) = self.search_once(snapshot, config).await?;
+
+        let mut renewal = self.search.renewal(evidence, config);
+        renewal.may_have_data = self.may_have_data(snapshot, config);
+        if rule::renews(verdict, evidence, renewal) {
+            return self.renew(None, config).await;
+        }
 
         match verdict {
             Verdict::Moved => self.resume(config).await?,
@@ -196,6 +208,12 @@ impl Quarantine {
             }
         }
         Ok(())
+    }
+
+    /// Returns true if the stored state or the waiting server shows that this host may have a server's data.
+    fn may_have_data(&self, snapshot: &Snapshot, config: &Config) -> bool {
+        let server = snapshot.founding.server.as_ref();
+        self.search.may_have_data(config) || server.is_some_and(|server| server.report.has_state)
     }
 
     /// Records this place as the state's home, so that the agent restarts with its stored identity.
@@ -223,6 +241,10 @@ impl Quarantine {
         let (evidence, _) = self.search_once(snapshot, config).await?;
 
         match request.action {
+            // Without data, there is no `exec` to wait for.
+            CloneAction::Rejoin if !self.may_have_data(snapshot, config) => {
+                self.renew(None, config).await
+            }
             // Only `rejoin` may replace a pending step, because it gives up the data whatever `exec` has done to it.
             // The other two actions need the data as it was copied, so `check_undecided` refuses them once `exec` has a
             // step.
@@ -387,6 +409,11 @@ impl Quarantine {
             None
         };
 
+        self.renew(adopt, config).await
+    }
+
+    /// Makes the agent restart as a new node.
+    async fn renew(&mut self, adopt: Option<ClusterId>, config: &Config) -> Result<(), String> {
         self.set_step(Step::Renew { adopt }, config).await?;
         tracing::info!(copy_of = %self.record.home, "this copy continues as a new node");
         self.must_restart = true;

@@ -7,18 +7,21 @@ use std::{
 };
 
 use chronik_core::{
-    bootstrap::NodeRecord,
+    bootstrap::{BootstrapRecipient, NodeRecord},
     gossip::{DialError, MemberQuery, Peer, QueryAnswer, RemoteMembers},
+    node::NodeId,
+    succession::announced_voters,
 };
 use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 use tokio::{net::TcpStream, time::timeout};
 
 use crate::{
+    config::Config,
     net::transport::{self, Frame, TransportQuotas},
     os::clock::now,
     storage::location::{
         Location,
-        rule::{ClusterSighting, Evidence, Occupant},
+        rule::{ClusterSighting, Evidence, Occupant, Renewal},
     },
 };
 
@@ -36,6 +39,8 @@ pub(super) struct Search {
     /// The place in which that state was last used.
     pub(super) home: Location,
     pub(super) here: Location,
+    /// True if the state directory is on another machine or disk than before.
+    pub(super) has_new_fingerprint: bool,
     pub(super) own_ips: Vec<IpAddr>,
     /// The address from which to connect.
     pub(super) bound: IpAddr,
@@ -95,6 +100,50 @@ impl Search {
             evidence.has_run_since = false;
         }
         evidence
+    }
+
+    /// Returns what the last search, which gave `evidence`, means for starting as a new node.
+    pub(super) fn renewal(&self, evidence: Evidence, config: &Config) -> Renewal {
+        let stored = &self.node.founding;
+        let has_same_name = stored.cluster_name.as_ref() == Some(&config.cluster);
+        // A new node has no cached peers, so it needs seeds.
+        let is_at_seeds =
+            evidence.cluster == ClusterSighting::AtSeeds && !config.retry_join.is_empty();
+
+        let voters: Vec<_> = self
+            .member_lists()
+            .filter_map(|(_, list)| self.voters(list))
+            .flatten()
+            .collect();
+        let has_lost_vote = !voters.is_empty() && !voters.contains(&stored.node_id());
+
+        Renewal {
+            may_have_data: self.may_have_data(config),
+            would_join: has_same_name && is_at_seeds,
+            is_replaced: has_lost_vote && self.has_new_fingerprint,
+        }
+    }
+
+    /// Returns true if a server's data may have come along with the stored state. A server that only polls leaves one
+    /// trace: it was told to bootstrap.
+    pub(super) fn may_have_data(&self, config: &Config) -> bool {
+        let stored = &self.node.founding;
+        let was_told = stored
+            .notes
+            .as_ref()
+            .is_some_and(|history| history.told != BootstrapRecipient::Nobody);
+
+        was_told || self.has_known_server(config) || !stored.shelved.is_empty()
+    }
+
+    /// Returns true if this agent has a driver, or any server of the recorded cluster has reported a start or data.
+    pub(super) fn has_known_server(&self, config: &Config) -> bool {
+        let stored = &self.node.founding;
+        let has_begun = stored.notes.as_ref().is_some_and(|history| history.begun);
+        let mut reports = stored.knowledge.reports.values();
+        let has_reported = reports.any(|report| report.holds.is_some() || report.group.is_some());
+
+        config.server.is_some() || has_begun || has_reported
     }
 
     /// Returns a seed through which a new cluster would mix with another, according to the last search.
@@ -246,7 +295,8 @@ impl Search {
 
     /// Returns the member lists that agents of the recorded cluster sent in the last search, each with its sender's
     /// address. A list counts only if it has a node that the stored state knows, because a cluster that was detached
-    /// from a copy has the same cluster name, but none of the same nodes.
+    /// from a copy has the same cluster name, but none of the same nodes. An image can outlast all the nodes that it
+    /// knows, so a list also counts if its sender announces voters of the recorded cluster.
     fn member_lists(&self) -> impl Iterator<Item = (SocketAddr, &RemoteMembers)> {
         self.answers.iter().filter_map(|(responder, answer)| {
             let QueryAnswer::Members(list) = answer else {
@@ -254,8 +304,16 @@ impl Search {
             };
             let has_known_node = self.is_known(&list.agent)
                 || list.members.iter().any(|(member, _)| self.is_known(member));
-            has_known_node.then_some((*responder, list))
+            let is_same_cluster = has_known_node || self.voters(list).is_some();
+            is_same_cluster.then_some((*responder, list))
         })
+    }
+
+    /// Returns the voters that the sender of `list` announces, if they are those of the recorded cluster.
+    fn voters(&self, list: &RemoteMembers) -> Option<Vec<NodeId>> {
+        let (cluster_id, voters) = announced_voters(list.succession.as_ref()?)?;
+        let known = &self.node.founding.knowledge.foundings;
+        known.contains_key(&cluster_id).then_some(voters)
     }
 
     /// Returns true if `peer` is the stored node, or one whose report that node has stored.

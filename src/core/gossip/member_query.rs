@@ -20,6 +20,7 @@ use super::{
     swim::member::SwimStatus,
 };
 use crate::{
+    membership::ReservedTag,
     node::{ClusterName, Epoch, NodeId, NodeName},
     wire::{Encryption, Gate, Wire},
 };
@@ -56,6 +57,9 @@ pub struct RemoteMembers {
     pub name: Option<NodeName>,
     /// Its members, each with true if it is alive. An isolated agent cannot tell, so none of its members are.
     pub members: Vec<(Peer, bool)>,
+    /// That agent's announcement of the voters, if the agents have replaced any.
+    #[doc(hidden)]
+    pub succession: Option<String>,
 }
 
 impl MemberQuery {
@@ -145,10 +149,14 @@ impl MemberQuery {
             (member.peer, is_alive)
         });
 
+        let succession =
+            sender_record.and_then(|record| ReservedTag::Succession.of(&record.metadata().tags));
+
         Some(RemoteMembers {
             agent: state.sender,
             name: sender_record.map(|record| record.metadata().name.clone()),
             members: members.collect(),
+            succession: succession.map(str::to_owned),
         })
     }
 }

@@ -4,6 +4,7 @@ use super::consensus::VoterList;
 use crate::{
     bootstrap::ClusterId,
     membership::{Member, ReservedTag},
+    node::NodeId,
 };
 
 /// What an agent that replaces voters says about itself.
@@ -38,17 +39,24 @@ pub(super) fn encode(cluster_id: ClusterId, list: &VoterList) -> String {
 
 /// Returns the list of this cluster that `member` announces.
 pub(super) fn list_of(member: &Member, cluster_id: ClusterId) -> Option<VoterList> {
-    let (cluster, rest) = ReservedTag::Succession.of(&member.tags)?.split_once(':')?;
+    let (announced, list) = decode(ReservedTag::Succession.of(&member.tags)?)?;
+    (announced == cluster_id).then_some(list)
+}
+
+/// Returns the cluster and the voters in a value of [`ReservedTag::Succession`].
+pub fn announced_voters(value: &str) -> Option<(ClusterId, Vec<NodeId>)> {
+    let (cluster_id, list) = decode(value)?;
+    Some((cluster_id, list.voters.iter().copied().collect()))
+}
+
+fn decode(value: &str) -> Option<(ClusterId, VoterList)> {
+    let (cluster, rest) = value.split_once(':')?;
     let (index, voters) = rest.split_once(':')?;
 
-    let index: u64 = index.parse().ok()?;
-    if cluster.parse().ok() != Some(cluster_id) {
-        return None;
-    }
-
+    let index = index.parse().ok()?;
     let voters = voters
         .split(',')
         .map(|id| id.parse().ok())
         .collect::<Option<_>>()?;
-    Some(VoterList { index, voters })
+    Some((cluster.parse().ok()?, VoterList { index, voters }))
 }

@@ -3,9 +3,12 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use super::rule::{ClusterSighting, DETECTION_LIMIT, Evidence, Findings, Occupant, Verdict, judge};
+use super::rule::{
+    ClusterSighting, DETECTION_LIMIT, Evidence, Findings, Occupant, Renewal, Verdict, judge, renews,
+};
 
 type Rule = fn(Findings, Evidence) -> (Findings, Verdict);
+type RenewalRule = fn(Verdict, Evidence, Renewal) -> bool;
 
 /// The state of the host from which the data came.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -148,6 +151,103 @@ fn find_move_that_wrongly_waits(rule: Rule) -> Option<String> {
         }
     }
     None
+}
+
+/// Returns a case in which state becomes a new node although that could do harm, or stays although it is clearly an
+/// image without data in its own deployment.
+fn find_wrong_renewal(rule: RenewalRule) -> Option<String> {
+    use OldHost::{
+        Down, Firewalled, JustStopped, OnlyServerRuns, Relocated, Running, Successor,
+        SuccessorStarting,
+    };
+    let after_move = [JustStopped, Down, SuccessorStarting, Successor];
+    let after_copy = [after_move, [Running, OnlyServerRuns, Firewalled, Relocated]].concat();
+
+    for bits in 0..64 {
+        let [has_same_key, has_own_seeds, is_other_workload] = [1, 2, 4].map(|bit| bits & bit != 0);
+        let [is_copy, has_data, is_voter] = [8, 16, 32].map(|bit| bits & bit != 0);
+        let deployment = Deployment {
+            has_same_key,
+            has_own_seeds,
+            is_other_workload,
+        };
+        let is_staging = !has_same_key || has_own_seeds || is_other_workload;
+        let is_harmful = has_data || is_staging || is_voter && !is_copy;
+        let hosts: &[OldHost] = if is_copy { &after_copy } else { &after_move };
+
+        let mut visited = BTreeSet::new();
+        let mut pending = vec![(Findings::default(), false)];
+        while let Some((earlier, was_seen)) = pending.pop() {
+            for (host, peers_run, provider_works) in situations(hosts) {
+                let evidence = observe(deployment, host, peers_run, provider_works);
+                let (findings, verdict) = judge(earlier, evidence);
+                let renewal = Renewal {
+                    may_have_data: has_data,
+                    would_join: evidence.cluster == ClusterSighting::AtSeeds,
+                    is_replaced: !is_voter && peers_run && has_same_key,
+                };
+
+                let is_seen = was_seen || host == Running;
+                let is_clear = peers_run && provider_works && (is_seen || !is_voter);
+                let is_wrong = if rule(verdict, evidence, renewal) {
+                    is_harmful
+                } else {
+                    is_clear && !is_harmful
+                };
+                if is_wrong {
+                    return Some(format!(
+                        "{deployment:?}, {earlier:?}, {host:?}, {renewal:?}"
+                    ));
+                }
+                if visited.insert((findings, is_seen)) {
+                    pending.push((findings, is_seen));
+                }
+            }
+        }
+    }
+    None
+}
+
+#[test]
+fn only_state_without_data_or_vote_becomes_a_new_node() {
+    assert_eq!(find_wrong_renewal(renews), None);
+}
+
+#[test]
+fn every_mutant_of_the_renewal_is_caught() {
+    let mutants: [(&str, RenewalRule); 6] = [
+        ("ignores the server's data", |verdict, now, mut renewal| {
+            renewal.may_have_data = false;
+            renews(verdict, now, renewal)
+        }),
+        ("ignores the seeds", |verdict, now, mut renewal| {
+            renewal.would_join = true;
+            renews(verdict, now, renewal)
+        }),
+        ("ignores the workload", |verdict, mut now, renewal| {
+            now.is_other_workload = false;
+            renews(verdict, now, renewal)
+        }),
+        ("takes any doubt for a copy", |verdict, now, renewal| {
+            let verdict = if verdict == Verdict::Moved {
+                verdict
+            } else {
+                Verdict::Copied
+            };
+            renews(verdict, now, renewal)
+        }),
+        ("ignores a replacement", |verdict, now, mut renewal| {
+            renewal.is_replaced = false;
+            renews(verdict, now, renewal)
+        }),
+        ("ignores the original", |_, now, renewal| {
+            renews(Verdict::Moved, now, renewal)
+        }),
+    ];
+
+    for (flaw, mutant) in mutants {
+        assert!(find_wrong_renewal(mutant).is_some(), "{flaw}");
+    }
 }
 
 /// `judge` decides whether a state directory found on another host is a copy, whose agent must wait so that two nodes

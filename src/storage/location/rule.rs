@@ -95,6 +95,28 @@ pub(crate) fn judge(earlier: Findings, evidence: Evidence) -> (Findings, Verdict
     (findings, verdict)
 }
 
+/// What decides, besides the verdict, whether displaced state becomes a new node without an operator.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Renewal {
+    /// True if a server's data may have come along with the state.
+    pub(crate) may_have_data: bool,
+    /// True if a new node with this agent's seeds, key and cluster name would join the recorded cluster.
+    pub(crate) would_join: bool,
+    /// True if the state is on another machine or disk, and its cluster has given the node's vote to another.
+    pub(crate) is_replaced: bool,
+}
+
+/// Returns true if the agent gives up the stored identity, and joins the recorded cluster as a new node.
+///
+/// The host then gets what it would have got with an empty state directory, except that it cannot bootstrap. A moved
+/// voter keeps its identity, because the quorum may need it.
+pub(crate) fn renews(verdict: Verdict, evidence: Evidence, renewal: Renewal) -> bool {
+    let is_same_deployment = renewal.would_join && !evidence.is_other_workload;
+    let has_no_vote = verdict == Verdict::Copied || renewal.is_replaced;
+
+    is_same_deployment && has_no_vote && !renewal.may_have_data
+}
+
 /// Sets each finding that `evidence` proves, clears each that it disproves, and keeps the others.
 fn update_findings(earlier: Findings, evidence: Evidence) -> Findings {
     // Nothing disproves that the original has run since the copy was made.
