@@ -1,4 +1,4 @@
-"""A replicated key-value store on PySyncObj. Clients use `PUT /KEY` and `GET /` on port 8000."""
+"""A replicated key-value store on PySyncObj. It serves `PUT /KEY`, `GET /` and `GET /status` on port 8000."""
 
 import json
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -26,6 +26,7 @@ class Store:
         )
         values = ReplDict()
         self.raft = SyncObj(address, set(peers) - {address}, settings, consumers=[values])
+        status = self.status
 
         class Handler(BaseHTTPRequestHandler):
             def do_PUT(self) -> None:
@@ -37,7 +38,8 @@ class Store:
                     self.send_error(503)
 
             def do_GET(self) -> None:
-                self.wfile.write(f"HTTP/1.0 200 OK\r\n\r\n{json.dumps(values.rawData().copy())}\n".encode())
+                body = status() if self.path == "/status" else values.rawData().copy()
+                self.wfile.write(f"HTTP/1.0 200 OK\r\n\r\n{json.dumps(body)}\n".encode())
 
         Thread(target=ThreadingHTTPServer(("", 8000), Handler).serve_forever, daemon=True).start()
 

@@ -1,6 +1,6 @@
 //! Defines the request and response bodies of `/v1/bootstrap`, its sub-routes, and `/v1/server`.
 
-use std::{collections::BTreeMap, fmt, net::SocketAddr};
+use std::{collections::BTreeMap, fmt, net::SocketAddr, ops::Deref};
 
 use chronik_core::{
     bootstrap::{Certificate, ClusterId},
@@ -40,14 +40,14 @@ pub(crate) struct BootstrapResponse {
     pub(crate) founders: Option<Vec<Founder>>,
     /// The current voters; absent if the decision is `wait` or `conflict`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) voters: Option<Vec<Voter>>,
+    pub(crate) voters: Option<Vec<AddressedVoter>>,
     /// True if an operator has directed the server to recover as the cluster's only member; otherwise absent.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) recover: bool,
     /// The leader's full member list, including this server and any learners. Present only if the decision is
     /// `join` and this server has been admitted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) members: Option<Vec<Voter>>,
+    pub(crate) members: Option<Vec<AddressedVoter>>,
     /// False if this server was admitted as a learner. Present only if the decision is `join` and this server
     /// has been admitted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -220,6 +220,27 @@ pub struct Voter {
     pub name: Option<NodeName>,
     /// The addresses of the voter's server.
     pub endpoints: Endpoints,
+}
+
+/// A voter, with the details that this agent knows about it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Voter")]
+pub(crate) struct AddressedVoter {
+    /// All fields of the voter other than the following.
+    #[serde(flatten)]
+    pub(crate) voter: Voter,
+    /// The last known gossip address of the voter's agent; null if this agent knows none. A change of this field alone
+    /// does not raise `index`.
+    #[serde(default)]
+    pub(crate) addr: Option<SocketAddr>,
+}
+
+impl Deref for AddressedVoter {
+    type Target = Voter;
+
+    fn deref(&self) -> &Voter {
+        &self.voter
+    }
 }
 
 /// The local server's id and data status, as last sent to its agent and shown in `GET /v1/self`.

@@ -8,6 +8,8 @@ from aws_double import etcd_group
 from hosts import REPO, eventually
 
 KEY = "/etc/chronik-agent/key"
+FORGET_CLUSTER = "rm -r /var/lib/chronik-agent"
+TIMED_OUT = 124
 
 
 def replay(host, transcript):
@@ -51,6 +53,29 @@ def check_demo(host, transcript):
     eventually(check)
 
 
+def check_polling(group, command, loop, answer):
+    """Runs the loop without an agent, with too few agents, on the founders and on a later host."""
+    first, *others = founders = group.cluster.hosts
+    assert first.run(loop, timeout=2).returncode == TIMED_OUT
+    start([first], command, "agent")
+    first.wait_for_decision("wait")
+    assert first.run(loop, timeout=2).returncode == TIMED_OUT
+
+    start(others, command, "agent")
+    for host in founders:
+        assert host.check(loop) == answer
+
+    later = group.launch()
+    start([later], command, "agent")
+    assert later.check(loop) == answer.replace("bootstrap", "join")
+    group.terminate(later)
+
+    interrupt(founders)
+    assert f"`{FORGET_CLUSTER}`" in (REPO / "README.md").read_text()
+    for host in founders:
+        host.check(FORGET_CLUSTER)
+
+
 def code_blocks(page, count):
     blocks = re.findall(r"(?s)```[^\n]*\n(.*?)```", (REPO / page).read_text())
     assert len(blocks) == count, f"the code blocks of {page} have changed: run each of them below, in order"
@@ -60,7 +85,7 @@ def code_blocks(page, count):
 @pytest.mark.smoke
 def test_readme_in_order(new_cluster):
     # test_containers.py runs the image.
-    _diagram, demo, build, discover, _image, members, sidecar = code_blocks("README.md", 7)
+    _diagram, demo, build, discover, _image, members, expect, loop, answer, sidecar = code_blocks("README.md", 10)
     create_key, run_etcd, use_etcd, clean_up = code_blocks("docs/how-to/try-etcd.md", 4)
     builds = ("cargo install", "docker build", "tests/run")
     assert all(line.startswith(builds) for line in build.splitlines()), "only builds are left unrun"
@@ -77,6 +102,9 @@ def test_readme_in_order(new_cluster):
         for host in hosts:
             replay(host, members)
         interrupt(hosts)
+
+        assert expect == discover.replace("\n", " --bootstrap-expect 3\n")
+        check_polling(group, expect, loop, answer)
 
         first.check(f"set -e\n{create_key}")
         for host in others:

@@ -351,9 +351,10 @@ pub(crate) fn to_api_bootstrap(
     match &bootstrap.decision {
         Decision::Wait { .. } => {}
         Decision::Bootstrap(group) | Decision::Resume(group) | Decision::Join(group) => {
+            let to_api = |list| cluster_to_json::voters(list, group, &snapshot.membership);
             response.me = Some(cluster_to_json::local_role(group));
             response.founders = Some(cluster_to_json::founders(group));
-            response.voters = Some(group.voters.iter().map(cluster_to_json::voter).collect());
+            response.voters = Some(to_api(&group.voters));
             response.recover = group.recovers;
 
             // `members` is filled in only from when the leader's agent confirms a joining server's membership until
@@ -362,7 +363,7 @@ pub(crate) fn to_api_bootstrap(
                 matches!(bootstrap.decision, Decision::Join(_)) && !group.members.is_empty();
             if is_admitted {
                 response.voting = Some(group.me.voter);
-                response.members = Some(group.members.iter().map(cluster_to_json::voter).collect());
+                response.members = Some(to_api(&group.members));
             }
         }
         Decision::Conflict(Conflict { clusters, .. }) => response.clusters = Some(clusters.clone()),

@@ -1,6 +1,11 @@
 //! Converts a cluster's founders and voters, and the local server's role, to their API form.
 
-use chronik_core::bootstrap::{Group, Voter};
+use std::net::SocketAddr;
+
+use chronik_core::{
+    bootstrap::{Group, Voter},
+    membership::Membership,
+};
 
 use crate::api::bootstrap as schema;
 
@@ -27,8 +32,30 @@ pub(crate) fn founders(group: &Group) -> Vec<schema::Founder> {
     founders.collect()
 }
 
-/// Converts a voter to its API form.
-pub(crate) fn voter(voter: &Voter) -> schema::Voter {
+/// Converts `list`, which has voters or members of `group`, to its API form.
+pub(crate) fn voters(
+    list: &[Voter],
+    group: &Group,
+    membership: &Membership,
+) -> Vec<schema::AddressedVoter> {
+    let voters = list.iter().map(|entry| schema::AddressedVoter {
+        voter: voter(entry),
+        addr: gossip_addr(entry, group, membership),
+    });
+    voters.collect()
+}
+
+/// Returns the address in the member list, or else the one that the voter had as an initial member.
+fn gossip_addr(voter: &Voter, group: &Group, membership: &Membership) -> Option<SocketAddr> {
+    if let Some(agent) = membership.agent_of(voter) {
+        return Some(agent.addr);
+    }
+
+    let founder = group.founders.iter().find(|it| Some(it.id) == voter.id)?;
+    Some(founder.addr)
+}
+
+fn voter(voter: &Voter) -> schema::Voter {
     schema::Voter {
         ordinal: voter.ordinal,
         id: voter.id,

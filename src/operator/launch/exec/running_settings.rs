@@ -32,7 +32,7 @@ pub(super) async fn collect(
 /// Returns the voters of an adopted cluster, which is one without founders.
 fn adopted_voters(
     decision: &api::bootstrap::BootstrapResponse,
-) -> Option<&[api::bootstrap::Voter]> {
+) -> Option<&[api::bootstrap::AddressedVoter]> {
     let is_adopted = decision.founders.as_ref().is_none_or(Vec::is_empty);
     if is_adopted {
         decision.voters.as_deref()
@@ -67,7 +67,7 @@ pub(super) fn of(
 /// Returns the cluster-wide settings that most voters announce. In a tie, the last voter wins.
 fn most_common_settings(
     servers: &[api::Member],
-    voters: &[api::bootstrap::Voter],
+    voters: &[api::bootstrap::AddressedVoter],
 ) -> Option<Values> {
     let announced: Vec<Values> = servers
         .iter()
