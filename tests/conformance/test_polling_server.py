@@ -109,6 +109,7 @@ def check_agent(host, voters):
     status = host.api("/v1/status")
     assert {it["name"] for it in status["voters"]} == {voter.name for voter in voters}, shown
     assert status["health"] == ("degraded" if dead else "healthy"), shown
+    assert "nothing but the agents is checked" in " ".join(shown.split())
 
     quorum = host.api("/v1/quorum")
     assert quorum["has_quorum"], quorum
