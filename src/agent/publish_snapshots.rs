@@ -150,9 +150,7 @@ impl Publisher {
         machine.set_cloud_tags(&self.channels.cloud_tags.borrow(), now);
 
         machine.request_succession(*self.channels.succession_request.borrow());
-        if *self.channels.is_retiring.borrow() {
-            machine.begin_retirement();
-        }
+        machine.set_retiring(*self.channels.is_retiring.borrow());
     }
 
     /// Gossips what the operator announces, and reaps terminated members. This reads the tags of every member.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use chronik_core::node::Role;
 use chronik_providers::{Spec, text::unquoted};
 
 use super::{
@@ -70,6 +71,23 @@ fn flag_problems(flag: &Flag, raw: &RawFlagValues, flags: &ParsedFlags) -> Vec<S
     );
     if needs_backup && flags.backup.url.is_none() {
         problems.push("has no effect, and no backups are taken: add --backup URL".to_owned());
+    }
+
+    // An observer may share its file with the servers.
+    if flags.server.is_none() && flags.role == Role::Server {
+        if flag.name == "voters" {
+            problems.push("has no effect without --server: use --bootstrap-expect".to_owned());
+        }
+        if matches!(
+            flag.name,
+            "server-timeout" | "auto-defrag" | "no-periodic-comparison"
+        ) && !value.is_empty()
+        {
+            problems.push("has no effect without --server: leave it out".to_owned());
+        }
+    }
+    if flag.name == "replace-failed" && flags.replace_voters {
+        problems.push("does not delay or stop --replace-voters: leave one of them out".to_owned());
     }
 
     // The parser reads `M` as months and `m` as minutes, which are easily confused.

@@ -717,6 +717,12 @@ impl Bootstrap {
         cluster.established && selection().list.is_some()
     }
 
+    /// Returns `voter`, unless it is dead and a live agent reports the data of its server.
+    pub(crate) fn current_agent_of(&self, voter: NodeId, cluster_id: ClusterId) -> NodeId {
+        let authority = self.paxos.record().authority();
+        authority.current_agent_of(voter, cluster_id, &|id| self.inputs.is_alive(id))
+    }
+
     /// Returns the latest list from the servers of the nodes that the succession of voters has `chosen`.
     pub(crate) fn voters_listed_by(&self, chosen: &BTreeSet<NodeId>) -> Option<Successors> {
         let cluster_id = self.cluster()?.id;

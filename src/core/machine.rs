@@ -659,10 +659,10 @@ impl Machine {
         self.change_intent(|intent| intent.replace_after = timeout);
     }
 
-    /// Announces that this node will not return after its leave.
+    /// Announces that this node will not return after its leave, or withdraws that.
     #[doc(hidden)]
-    pub fn begin_retirement(&mut self) {
-        self.change_intent(|intent| intent.is_retiring = true);
+    pub fn set_retiring(&mut self, is_retiring: bool) {
+        self.change_intent(|intent| intent.is_retiring = is_retiring);
     }
 
     /// Tells the succession whether maintenance mode is on, during which no voter is replaced automatically.

@@ -53,11 +53,11 @@ use self::{
 };
 pub use self::{
     announcement::announced_voters,
-    departures::{digest, is_retirement_known},
+    departures::{digest, has_quorum_after_retirements, is_retirement_known},
     intent::{Participation, SuccessionRequest},
     inventory::{Inventory, InventoryRequest},
     notes::{Departure, Obstacle},
-    policy::{replaces_voters, unlisted_hosts, waiting_hosts},
+    policy::{replaces_voters, seeks_vote, unlisted_hosts, waiting_hosts},
     report::VoterListReport,
     voter_hosts::VoterHosts,
 };
@@ -100,6 +100,8 @@ pub(crate) struct SuccessionView<'a> {
     pub(crate) discovery: &'a Discovery,
     /// True if gossip is encrypted, so that every member is trusted.
     pub(crate) has_key: bool,
+    /// The voter whose server's data this node has, because that one's agent has lost its state.
+    pub(crate) predecessor: Option<NodeId>,
     /// False if a server has listed the voters, or if this node's identity or state is in doubt.
     pub(crate) may_change: bool,
     /// True if a server has ever reported data of the cluster.
@@ -220,6 +222,16 @@ impl Succession {
         let list = consensus.list();
         let has_changed = *id == cluster_id && list.index > 0;
         has_changed.then_some(&list.voters)
+    }
+
+    /// Returns the voter whose `current_agent` is this node, unless this node has a vote of its own.
+    pub(crate) fn predecessor(&self, current_agent: impl Fn(NodeId) -> NodeId) -> Option<NodeId> {
+        if self.is_voter() {
+            return None;
+        }
+
+        let mut voters = self.consensus()?.list().voters.iter().copied();
+        voters.find(|voter| current_agent(*voter) == self.me)
     }
 
     /// Returns the value of this node's [`ReservedTag::Successor`].
@@ -345,6 +357,9 @@ impl Succession {
             self.process(from, message, view, now);
         }
         self.deliver_own_messages(view, now);
+        if let Some(predecessor) = view.predecessor {
+            self.intent.inherit_vote(self.me, predecessor, now);
+        }
         self.propose_if_due(view, now);
 
         self.record_hosts(view);

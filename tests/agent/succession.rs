@@ -241,7 +241,7 @@ fn vote_of_a_host_that_leaves_for_good_passes_on_without_any_flag() {
         "{refused:?}"
     );
 
-    let successor = start_beside("x", &a, &[]);
+    let successor = start_beside("x", &a, &["--bootstrap-expect=3"]);
     wait_for_voters(&successor, ["a", "b", "x"]);
     assert_eq!(
         sorted_names(&bootstrap_response(&successor)["voters"]),
@@ -278,6 +278,12 @@ fn server_that_reports_its_data_leaves_the_voters_to_the_agents_until_it_lists_t
     stopped.signal("TERM");
     wait_for_voters(&spare, ["a", "b", "x"]);
 
+    wait_for_voters(&a, ["a", "b", "x"]);
+    assert_eq!(
+        sorted_names(&bootstrap_response(&a)["voters"]),
+        ["a", "b", "x"]
+    );
+
     let list = format!(
         r#"{{"cluster_id":{cluster_id},"voters":[{{"ordinal":1}},{{"ordinal":2}},{{"ordinal":3}}]}}"#
     );
@@ -286,6 +292,72 @@ fn server_that_reports_its_data_leaves_the_voters_to_the_agents_until_it_lists_t
     let quorum = spare.get("/v1/quorum").json();
     assert_eq!(quorum["voter_source"], "server");
     assert_eq!(sorted_names(&quorum["voter_list"]), FOUNDERS);
+}
+
+#[test]
+fn two_of_three_voters_cannot_leave_for_good_together() {
+    let founders = start_trio(&[]);
+    for founder in &founders {
+        wait_for_voters(founder, FOUNDERS);
+    }
+
+    let flags = [founders[0].http_flag(), founders[1].http_flag()];
+    let leaves = flags.map(|at| std::thread::spawn(move || run(["leave", "--for-good", &at])));
+    let results = leaves.map(|leave| leave.join().unwrap());
+
+    let is_refusal = |result: &CliOutput| result.stderr.contains("would end the quorum");
+    assert!(results.iter().any(is_refusal), "{results:?}");
+}
+
+#[test]
+fn settings_without_effect_cause_a_warning() {
+    let flags = ["--voters=5", "--replace-voters", "--replace-failed=never"];
+
+    let log = start("a", &loopback().to_string(), &flags).log();
+
+    assert!(log.contains("has no effect without --server"), "{log}");
+    assert!(
+        log.contains("does not delay or stop --replace-voters"),
+        "{log}"
+    );
+}
+
+/// The spare has waited longer, but has no data.
+#[test]
+fn vote_follows_the_data_of_a_successor_that_has_lost_its_agent_state() {
+    let expect = ["--bootstrap-expect=3"];
+    let [a, _b, leaver] = start_trio(&[]);
+    wait_for_voters(&leaver, FOUNDERS);
+    assert_succeeds(&leaver, "leave --for-good");
+    let mut old_agent = start_beside("x", &a, &expect);
+    wait_for_voters(&old_agent, ["a", "b", "x"]);
+
+    let cluster_id = bootstrap_response(&a)["cluster_id"].clone();
+    let data =
+        format!(r#"{{"server_id":"s","has_state":true,"once":true,"cluster_id":{cluster_id}}}"#);
+    poll_until(TIMEOUT, || {
+        let answer = old_agent.put("/v1/server", &data).json();
+        (answer["decision"] == "join")
+            .then_some(())
+            .ok_or(answer.to_string())
+    });
+    let spare = start_beside("spare", &a, &expect);
+    wait_for_voters(&spare, ["a", "b", "x"]);
+    old_agent.kill();
+
+    let new_agent = start_beside("y", &a, &expect);
+    assert_eq!(new_agent.put("/v1/server", &data).status(), 200);
+
+    wait_for_voters(&a, ["a", "b", "y"]);
+    let id = new_agent.get("/v1/self").json()["id"].clone();
+    poll_until(TIMEOUT, || {
+        let log = new_agent.log();
+        let mut agreements = log
+            .lines()
+            .filter(|line| line.contains("agreed on a new list"));
+        let is_agreed = agreements.any(|line| line.contains(id.as_str().unwrap()));
+        is_agreed.then_some(()).ok_or(log)
+    });
 }
 
 fn start_founders(flags: &[&str]) -> [AgentProcess; 3] {

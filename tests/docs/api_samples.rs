@@ -14,7 +14,7 @@ use std::{
 use serde_json::Value;
 
 use crate::support::{
-    cluster::{addrs, all_list_members, loopback, start},
+    cluster::{addrs, all_list_members, loopback, start, start_trio},
     process::{AgentProcess, RawHttpResponse, TestDir, run},
     wait::poll_until,
 };
@@ -114,7 +114,7 @@ fn samples_join_a_member_and_forget_it_after_it_leaves() {
 
     samples.send_and_compare("DELETE /v1/members/{id}", &staying);
 
-    let voter = start("voter", &loopback().to_string(), &["--bootstrap-expect=1"]);
+    let [voter, _second, _third] = start_trio(&[]);
     poll_until(TIMEOUT, || {
         let quorum = voter.get("/v1/quorum").json();
         (quorum["has_quorum"] == true)

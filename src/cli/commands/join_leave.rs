@@ -117,15 +117,7 @@ pub(crate) async fn leave(
     } else {
         OwnVote::default()
     };
-    if vote.is_kept_by_agents && vote.is_needed {
-        if !vote.is_handed_over {
-            writeln!(
-                output.err,
-                "this would end the quorum permanently: first bring back or replace the missing \
-                 voters, or lower --bootstrap-expect"
-            )?;
-            return Ok(Outcome::Failed);
-        }
+    if vote.is_kept_by_agents && vote.is_handed_over && vote.is_needed {
         writeln!(
             output.err,
             "warning: this ends the quorum, unless a waiting host takes the vote: check the status on another host"

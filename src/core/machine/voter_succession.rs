@@ -32,6 +32,8 @@ impl<'a> Surroundings<'a> {
             membership: self.membership,
             discovery: self.discovery,
             has_key: self.has_key,
+            predecessor: succession
+                .predecessor(|voter| self.bootstrap.current_agent_of(voter, cluster.id)),
             may_change: !is_in_doubt && self.source(succession) == VoterSource::Agents,
             has_had_server: self.bootstrap.has_had_server(),
         })
@@ -48,7 +50,16 @@ impl<'a> Surroundings<'a> {
             return Some(reported);
         }
 
-        let voters = chosen
+        // As with an initial member, the vote goes with the server's data if its agent has lost its state.
+        let mut agents = chosen.clone();
+        for voter in chosen {
+            let is_other_agent = agents.insert(self.bootstrap.current_agent_of(*voter, cluster.id));
+            if is_other_agent {
+                agents.remove(voter);
+            }
+        }
+
+        let voters = agents
             .iter()
             .map(|id| describe_voter(*id, cluster, self.membership));
         Some(Successors {

@@ -75,7 +75,12 @@ impl HeldBack {
         if member.founding.server_up != Some(false) {
             return None;
         }
+        Self::announced_by(member)
+    }
 
+    /// Returns the fault that an agent announces.
+    #[doc(hidden)]
+    pub fn announced_by(member: &Member) -> Option<Self> {
         let code = ReservedTag::Held.of(&member.tags)?;
         Self::ALL.into_iter().find(|held| held.code == code)
     }

@@ -103,6 +103,20 @@ pub fn is_retirement_known(leaver: NodeId, cluster: &Cluster, membership: &Membe
     !cluster.has_voter(leaver) || voters.all(|voter| Notes::of(voter).gone.contains_key(&leaver))
 }
 
+/// Returns true if a majority of the voters stays when `leaver` and all others that are leaving permanently have left.
+///
+/// Once [`is_retirement_known`] holds, this sees every voter that began to leave earlier, because one tag carries both.
+pub fn has_quorum_after_retirements(
+    leaver: NodeId,
+    cluster: &Cluster,
+    membership: &Membership,
+) -> bool {
+    let staying = membership.active().filter(|member| {
+        member.id != leaver && cluster.has_voter(member.id) && !Notes::of(member).is_retiring
+    });
+    staying.count() > cluster.voters.len() / 2
+}
+
 /// Returns true if a live member has found that `instance` is terminated.
 pub(super) fn is_terminated(instance: &str, membership: &Membership) -> bool {
     let wanted = digest(instance);

@@ -2,11 +2,18 @@
 
 use std::time::{Duration, Instant};
 
-use super::{notes::Notes, policy::Policy, schedule::Proposal};
+use super::{
+    notes::Notes,
+    policy::{Policy, seeks_vote},
+    schedule::Proposal,
+};
 use crate::{
     membership::{Member, MemberStatus},
     node::NodeId,
 };
+
+/// Time for which a node goes on asking for its predecessor's vote once that has been removed.
+const INHERITANCE_TIME: Duration = Duration::from_secs(30);
 
 /// An agent's part in the succession of voters.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -38,6 +45,8 @@ pub(crate) struct Intent {
     /// The value of `--replace-failed`; `None` for `never`.
     pub(crate) replace_after: Option<Duration>,
     pub(crate) request: Option<SuccessionRequest>,
+    /// This node's claim to the vote of the earlier agent of its server.
+    inheritance: Option<SuccessionRequest>,
     /// True once this node offers its vote to the waiting hosts.
     pub(crate) is_stopping: bool,
     pub(crate) is_retiring: bool,
@@ -52,6 +61,14 @@ impl Intent {
         self.participation == Participation::Successor && !self.is_in_maintenance
     }
 
+    pub(super) fn inherit_vote(&mut self, me: NodeId, predecessor: NodeId, now: Instant) {
+        self.inheritance = Some(SuccessionRequest {
+            successor: me,
+            predecessor: Some(predecessor),
+            until: now + INHERITANCE_TIME,
+        });
+    }
+
     /// Returns the change that `me` wants next. An operator's request comes before its own wish for a vote.
     pub(super) fn proposal(
         &self,
@@ -62,9 +79,8 @@ impl Intent {
         if policy.has_surplus() {
             return self.removal_of_surplus(me, policy);
         }
-        if let Some(request) = self.request
-            && now < request.until
-        {
+        let mut requests = self.request.iter().chain(&self.inheritance);
+        if let Some(request) = requests.find(|request| now < request.until) {
             return policy.next_step(request.successor, request.predecessor);
         }
         if self.is_in_maintenance || self.is_held_back || self.is_retiring {
@@ -77,6 +93,9 @@ impl Intent {
             return Some(proposal);
         }
 
+        if !policy.membership.members.get(&me).is_some_and(seeks_vote) {
+            return None;
+        }
         let mut proposal = if policy.has_vacancy() {
             // An operator may have made the vacancy for another host.
             let step = policy.next_step(me, None)?;

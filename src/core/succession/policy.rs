@@ -27,6 +27,11 @@ pub fn replaces_voters(member: &Member) -> bool {
     Readiness::of(member).is_some()
 }
 
+/// Returns true if `member` takes a free vote by itself. One that has only the default role may be a client.
+pub fn seeks_vote(member: &Member) -> bool {
+    member.expect.is_some() || replaces_voters(member)
+}
+
 /// Returns the hosts that take votes, but have not found themselves on the platform, although others have.
 pub fn unlisted_hosts(membership: &Membership) -> Vec<&Member> {
     let hosts = membership
@@ -41,13 +46,16 @@ pub fn unlisted_hosts(membership: &Membership) -> Vec<&Member> {
     }
 }
 
-/// Returns the live server agents that are not voters.
+/// Returns the live server agents that are not voters, except those whose servers may not start.
 pub fn waiting_hosts<'a>(
     cluster: &'a Cluster,
     membership: &'a Membership,
 ) -> impl Iterator<Item = &'a Member> {
-    let is_waiting =
-        |member: &&Member| member.status == MemberStatus::Alive && !cluster.has_voter(member.id);
+    let is_waiting = |member: &&Member| {
+        member.status == MemberStatus::Alive
+            && !cluster.has_voter(member.id)
+            && ReservedTag::Held.of(&member.tags).is_none()
+    };
     membership.active_servers().filter(is_waiting)
 }
 

@@ -9,7 +9,10 @@ use axum::{
     response::Response,
 };
 use chronik_core::{
-    bootstrap::ForgetRefused, mode::VoterSource, node::NodeId, succession::is_retirement_known,
+    bootstrap::ForgetRefused,
+    mode::VoterSource,
+    node::NodeId,
+    succession::{has_quorum_after_retirements, is_retirement_known, replaces_voters},
 };
 use chronik_rules::survivors;
 use tokio::time::timeout;
@@ -17,7 +20,7 @@ use tokio::time::timeout;
 use crate::{
     api,
     config::parse_value::gossip_addr,
-    handle::{HandleError, JoinOutcome},
+    handle::{Handle, HandleError, JoinOutcome},
     http::{
         limits::MAX_JOIN_ADDRS,
         request::{body::read_json, operator_name::OperatorFromHeader},
@@ -68,9 +71,7 @@ pub(crate) async fn leave_for_good(State(api): State<Api>) -> Result<Response, P
         ));
     }
 
-    handle.channels.is_retiring.send_replace(true);
-    handle.channels.refresh.notify_one();
-
+    let mut retirement = Retirement::announce(handle);
     let is_known = |snapshot: &Snapshot| {
         let cluster = snapshot.founding.cluster.as_ref();
         cluster.is_none_or(|cluster| {
@@ -81,7 +82,51 @@ pub(crate) async fn leave_for_good(State(api): State<Api>) -> Result<Response, P
         .await
         .ok();
 
-    leave(State(api)).await
+    if would_end_quorum(&handle.snapshot()) {
+        return Err(Problem::conflict(
+            &"this would end the quorum permanently, because too few other voters stay; \
+              the agent keeps running",
+        ));
+    }
+
+    retirement.is_final = true;
+    leave(State(api.clone())).await
+}
+
+/// Returns true if the quorum needs this host's vote. With `--replace-voters`, a handover or a new list may still save it.
+fn would_end_quorum(snapshot: &Snapshot) -> bool {
+    let me = snapshot.about.id;
+    let Some(cluster) = &snapshot.founding.cluster else {
+        return false;
+    };
+
+    cluster.has_voter(me)
+        && !snapshot.myself().is_some_and(replaces_voters)
+        && !has_quorum_after_retirements(me, cluster, &snapshot.membership)
+}
+
+/// The announcement of a permanent leave. It is withdrawn if the request is refused or abandoned.
+struct Retirement<'a> {
+    handle: &'a Handle,
+    is_final: bool,
+}
+
+impl<'a> Retirement<'a> {
+    fn announce(handle: &'a Handle) -> Self {
+        handle.channels.is_retiring.send_replace(true);
+        handle.channels.refresh.notify_one();
+        Self {
+            handle,
+            is_final: false,
+        }
+    }
+}
+
+impl Drop for Retirement<'_> {
+    fn drop(&mut self) {
+        self.handle.channels.is_retiring.send_replace(self.is_final);
+        self.handle.channels.refresh.notify_one();
+    }
 }
 
 /// Removes a failed or left member from every agent's member list. An unknown id gives 404. A live member gives 409, as

@@ -188,7 +188,7 @@ async fn execute(handle: &Handle, plan: Plan) -> Result<VoterChangeResponse, Pro
     };
     if !has_begun {
         let text = "the voters have not agreed yet; each must see the same members, and run \
-                    release 0.6.0 or later";
+                    release 0.6.0 or later, or 0.8.0 once a server reports";
         return Ok(response(VoterChangeStatus::Waits, text.to_owned()));
     }
 
@@ -243,11 +243,16 @@ fn plan_replacement(
         )));
     };
 
-    // This host comes first, because `false` sorts before `true`, and then the lowest id.
+    // Possible clients come last, and otherwise this host first, because `false` sorts before `true`.
     // A waiting host is a live agent with the role `server` that is not a voter.
     let waiting = succession::waiting_hosts(cluster, &snapshot.membership);
-    let Some(successor) = waiting.min_by_key(|member| (member.id != snapshot.about.id, member.id))
-    else {
+    let Some(successor) = waiting.min_by_key(|member| {
+        (
+            !succession::seeks_vote(member),
+            member.id != snapshot.about.id,
+            member.id,
+        )
+    }) else {
         return Err(Problem::conflict(&format!(
             "no host is waiting to take the place of {node}: start an agent with the role \
              `server` on a new one"

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use chronik_core::{
     bootstrap::{Cluster, Reason},
-    membership::ReservedTag,
+    membership::{ReservedTag, held_back::HeldBack},
     problem_code::Code,
     succession::{self, Obstacle},
 };
@@ -42,7 +42,8 @@ pub(super) fn missing_voter_advice(
 
     let facts = situation.facts;
     let report = facts.voter_list;
-    let waiting: Vec<_> = succession::waiting_hosts(cluster, facts.membership).collect();
+    let mut waiting: Vec<_> = succession::waiting_hosts(cluster, facts.membership).collect();
+    waiting.retain(|host| succession::seeks_vote(host));
     let is_gone = facts.departure_of(voter.id).is_some();
     let command = format!("`chronik-agent voters replace {}`", voter.name);
     let by_hand = if waiting.is_empty() {
@@ -72,11 +73,11 @@ pub(super) fn missing_voter_advice(
                 describe_timeout(timeout)
             )
         } else if waiting.is_empty() {
-            "start a new host like the others, which takes its place".to_owned()
+            "start a new host with the same --bootstrap-expect, which takes its place".to_owned()
         } else {
             format!(
-                "a waiting host takes its place within seconds; if it does not, as in maintenance \
-                 mode or with a release before 0.8.0, {by_hand}"
+                "a waiting host takes its place within seconds; if it does not, end maintenance \
+                 mode, upgrade any agent from before 0.8.0, or {by_hand}"
             )
         }
     } else {
@@ -88,6 +89,26 @@ pub(super) fn missing_voter_advice(
         format!("to replace it, {by_hand}, because --replace-failed is never on {hosts}")
     };
     Some(Advice::Text(text))
+}
+
+/// Returns the problem of a live voter whose server may not start because of its data.
+pub(super) fn held_back_voter(situation: &Situation<'_>, voter: &VoterState) -> Option<Problem> {
+    let facts = situation.facts;
+    let agent = facts.membership.members.get(&voter.id?)?;
+    let held = HeldBack::announced_by(agent)?;
+    if facts.cluster_of_agents().is_none() || !voter.is_in_contact || voter.held.is_some() {
+        return None;
+    }
+
+    let name = &voter.name;
+    let message = format!("the server of {name} is held back: it {}", held.predicate);
+    let fix = format!(
+        "mount its data if that still exists; otherwise run `chronik-agent leave --for-good` on \
+         {name}, and start a new host at another address"
+    );
+    let mut problem = Problem::new(Code::ServerDown, Some(name), message);
+    problem.cause = Some(Code::named(held.code));
+    Some(problem.with_fix(fix))
 }
 
 fn describe_timeout(timeout: Duration) -> String {
@@ -138,7 +159,9 @@ pub(super) fn vacancy(situation: &Situation<'_>) -> Option<Problem> {
         "the cluster has {} of its {target} voters",
         cluster.voters.len()
     );
-    let fix = match succession::waiting_hosts(cluster, facts.membership).next() {
+    let fix = match succession::waiting_hosts(cluster, facts.membership)
+        .find(|host| succession::seeks_vote(host))
+    {
         Some(host) => format!(
             "if this persists, run `chronik-agent voters add {}`",
             host.name

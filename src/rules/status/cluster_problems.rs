@@ -234,7 +234,8 @@ fn harmless_advice(
     if let Some(voter) = situation.voters.iter().find(|voter| voter.has_other_key) {
         advice.push(Task::ShareKey.on(&voter.name));
     }
-    if situation.facts.quorum.stale || situation.may_be_cut_off() {
+    let existing = situation.unseen_but_existing();
+    if situation.facts.quorum.stale || (situation.may_be_cut_off() && !existing.is_empty()) {
         advice.push(Advice::CheckOwnNetwork);
     }
 
@@ -257,7 +258,6 @@ fn harmless_advice(
 
     // This is advice only if too many voters have changed their addresses, and all of them are intact.
     advice.extend(situation.readdressing());
-    let existing = situation.unseen_but_existing();
     if outage.shortfall > 0 && !existing.is_empty() {
         advice.push(Advice::BringBack(outage.shortfall, existing));
     }

@@ -69,7 +69,7 @@ fn resizing_advice(
 
     if !dissenters.is_empty() {
         return Some(format!(
-            "to change their number, set the same value on {}",
+            "correct it, or to change their number, set the same value on {}",
             list(&dissenters)
         ));
     }

@@ -407,6 +407,10 @@ fn unresponsive_voter(situation: &Situation<'_>, voter: &VoterState, code: Code)
         return problem.with([task.on(name)]);
     }
 
+    if let Some(problem) = agent_voters::held_back_voter(situation, voter) {
+        return problem;
+    }
+
     if voter.server == ServerStatus::Starting {
         let message = format!("the server of {name} does not respond yet");
         return Problem::new(code, Some(name), message).with([Task::StartFirstServer.on(name)]);
@@ -427,9 +431,14 @@ fn replacement_advice(situation: &Situation<'_>, voter: &VoterState) -> Option<A
     }
 
     // No agent is known to manage the membership, so only the server's own tool can replace a member. That is advised
-    // only if the member's data is lost.
+    // only if the member's host or data is lost.
     let is_unmanaged = facts.server.is_none() && facts.verdict.is_none();
     if is_unmanaged {
+        if facts.departure_of(voter.id).is_some() {
+            let advice =
+                "replace the member with the server's own tool, and report the voters again";
+            return Some(Advice::Text(advice.to_owned()));
+        }
         if voter.server != ServerStatus::DataLost {
             return None;
         }

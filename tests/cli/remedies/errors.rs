@@ -44,6 +44,10 @@ fn coverage_table() -> Vec<(&'static str, MessageCoverage)> {
         ("the agents keep as many voters as", succeeded()),
         ("the cluster keeps its {} voters", succeeded()),
         (
+            "otherwise run `chronik-agent leave --for-good` on",
+            Test("vote_of_a_host_that_leaves_for_good_passes_on_without_any_flag"),
+        ),
+        (
             "`chronik-agent voters replace {}`",
             Test("status_names_the_settings_that_keep_the_voters_as_they_are"),
         ),

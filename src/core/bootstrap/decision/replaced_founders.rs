@@ -66,21 +66,17 @@ pub(super) fn adapt(
             }];
             Decision::Wait { reasons }
         }
-        // The servers' own cluster began with the initial members, whatever the agents have agreed since.
-        Decision::Bootstrap(mut group) if inputs.server_holds_data() || (has_run && is_voter) => {
-            group.me.voter = is_voter;
-            Decision::Bootstrap(group)
+        // A late initial member must initialise as the others did, even if it takes its peers from `voters`.
+        Decision::Bootstrap(_) if is_voter && has_run && inputs.server_is_empty() => decision,
+        Decision::Bootstrap(group) if is_voter || inputs.server_holds_data() => {
+            Decision::Bootstrap(with_voters(group))
         }
-        Decision::Bootstrap(group) if is_voter => Decision::Bootstrap(with_voters(group)),
         Decision::Bootstrap(_) if has_driver => {
             let reasons = vec![Reason::NobodyAdmits];
             Decision::Wait { reasons }
         }
         Decision::Bootstrap(group) | Decision::Join(group) => Decision::Join(with_voters(group)),
-        Decision::Resume(mut group) => {
-            group.me.voter = is_voter;
-            Decision::Resume(group)
-        }
+        Decision::Resume(group) => Decision::Resume(with_voters(group)),
         Decision::Wait { .. } | Decision::Conflict(_) => decision,
     }
 }

@@ -48,6 +48,14 @@ pub(super) fn wait_reason(
     };
     let remedy = "remove that voter with the server's own tool, then list the remaining ones with \
                   `chronik-agent bootstrap complete --voter VOTER` on one of their hosts";
+    let successors = inputs.successors(cluster.id);
+    if successors.is_some_and(|successors| successors.config_index.is_none()) {
+        let remedy = format!(
+            "use a host with another address, because the servers may still count the old \
+             member; or {remedy}, after which the agents no longer replace voters"
+        );
+        return Some(WaitCause::ENDPOINT_IN_USE.reason(&details, &remedy));
+    }
     Some(WaitCause::ENDPOINT_IN_USE.reason(&details, remedy))
 }
 
@@ -71,11 +79,12 @@ fn describe_former_server(
         }
 
         for (&id, report) in record.knowledge.server_reports() {
+            // A server that has lost its data claims none, but is still counted.
             let claim = report.holds.as_ref();
-            let holds_data = claim.is_some_and(|claim| claim.cluster_id == cluster.id);
+            let is_of_this_cluster = claim.is_none_or(|claim| claim.cluster_id == cluster.id);
             let ran_here =
                 ReportedEndpoints::of(report).is_some_and(|reported| has_endpoint(&reported.0));
-            if id != me.id && holds_data && ran_here && !record.knowledge.is_gone(id) {
+            if id != me.id && is_of_this_cluster && ran_here {
                 return Some(format!(
                     "{name}={address} belongs to voter {}",
                     inputs.name_of(id)
@@ -163,7 +172,10 @@ pub(crate) fn endpoints_to_report(
     let me = inputs.own_entry();
     let has_joined_later = cluster?.founding.as_ref()?.founder(me.id).is_none();
     let starts_without_admission = inputs.config().entry == ServerJoinMethod::Free;
-    let has_run = record.own_data_claim().is_some() && inputs.server_holds_data();
+    let holds_data = record.own_data_claim().is_some() && inputs.server_holds_data();
+    let history = record.start_history(cluster?.id);
+    let has_lost_data = inputs.server_is_empty() && history.is_some_and(|history| history.begun);
+    let has_run = holds_data || has_lost_data;
 
     let is_due =
         has_joined_later && starts_without_admission && has_run && inputs.fault().is_none();

@@ -37,13 +37,16 @@ enum History {
     LostData,
     /// The server's data and the agent's state are lost, and the endpoint is the same.
     Reinstalled,
+    /// The same, but the old agent has first reported the loss of the data.
+    ReinstalledAfterLoss,
 }
 
-const HISTORIES: [History; 4] = [
+const HISTORIES: [History; 5] = [
     History::NeverStarted,
     History::HasData,
     History::LostData,
     History::Reinstalled,
+    History::ReinstalledAfterLoss,
 ];
 
 /// An injected bug.
@@ -147,7 +150,8 @@ fn check(state: &State, decision: &Decision) -> Result<(), Violation> {
     if let Decision::Bootstrap(group) = decision {
         let voters: BTreeSet<_> = group.voters.iter().filter_map(|voter| voter.id).collect();
         let is_initial_config = voters == (0..FOUNDERS).map(id).collect();
-        if state.host >= FOUNDERS || !is_initial_config {
+        let initialises = state.history != History::HasData;
+        if state.host >= FOUNDERS || (initialises && !is_initial_config) {
             return Err(Violation::SecondBootstrap);
         }
     }
@@ -158,10 +162,14 @@ fn check(state: &State, decision: &Decision) -> Result<(), Violation> {
     match state.history {
         History::HasData if may_have_quorum && !starts => Err(Violation::DataHeldBack),
         History::NeverStarted if may_have_quorum && !starts => Err(Violation::NewServerWaits),
-        History::LostData | History::Reinstalled if starts => Err(Violation::EmptyStartAsOldMember),
-        History::NeverStarted | History::HasData | History::LostData | History::Reinstalled => {
-            Ok(())
+        History::LostData | History::Reinstalled | History::ReinstalledAfterLoss if starts => {
+            Err(Violation::EmptyStartAsOldMember)
         }
+        History::NeverStarted
+        | History::HasData
+        | History::LostData
+        | History::Reinstalled
+        | History::ReinstalledAfterLoss => Ok(()),
     }
 }
 
@@ -198,10 +206,7 @@ fn decide(
     if has_data {
         agent.server_attests(running_server(state.host), now);
     } else {
-        agent.server_attests(
-            ServerReport::blank("new".to_owned().try_into().unwrap()),
-            now,
-        );
+        agent.server_attests(empty_server(), now);
     }
     complete_writes(&mut agent, now);
 
@@ -220,11 +225,17 @@ fn record_after(host: usize, history: History, now: Instant) -> BootstrapRecord 
     let mut agent = match history {
         History::NeverStarted => start_agent(host, new_record(host), now),
         History::HasData | History::LostData => run_server(host, now),
-        History::Reinstalled => start_agent(host, new_record(HOSTS), now),
+        History::Reinstalled | History::ReinstalledAfterLoss => {
+            start_agent(host, new_record(HOSTS), now)
+        }
     };
 
-    for other in (0..HOSTS).filter(|other| *other != host || history == History::Reinstalled) {
-        let peer = run_server(other, now);
+    let me = agent.paxos.me();
+    for other in (0..HOSTS).filter(|other| id(*other) != me) {
+        let mut peer = run_server(other, now);
+        if other == host && history == History::ReinstalledAfterLoss {
+            peer.server_attests(empty_server(), now);
+        }
         agent.paxos.learn(
             peer.paxos.replicated_state(),
             &name(),
@@ -246,6 +257,10 @@ fn run_server(host: usize, now: Instant) -> Bootstrap {
     agent.server_attests(running, now);
     complete_writes(&mut agent, now);
     agent
+}
+
+fn empty_server() -> ServerReport {
+    ServerReport::blank("new".to_owned().try_into().unwrap())
 }
 
 fn running_server(host: usize) -> ServerReport {

@@ -58,7 +58,7 @@ fn only_a_permanent_leave_frees_the_vote() {
             group
                 .cluster
                 .world
-                .drive_machine(MISSING, |machine, _| machine.begin_retirement());
+                .drive_machine(MISSING, |machine, _| machine.set_retiring(true));
         }
         group.run_for(3 * SECOND);
 
@@ -134,6 +134,21 @@ fn voter_with_replace_failed_never_does_not_consent() {
     assert!(is_voter(&group, MISSING));
     let report = group.cluster.world.machine(FOUNDERS[1]).voter_list();
     assert_eq!(report.refused_by.len(), 1);
+}
+
+#[test]
+fn client_with_the_default_role_takes_no_vote() {
+    let mut group = group_with_spare();
+    let client = FOUNDERS.len();
+    let unset = 0;
+    restart_with_expect(&mut group, client, unset);
+
+    group.terminate(&[MISSING]);
+    confirm_termination(&mut group, MISSING);
+    group.run_for(30 * SECOND);
+
+    assert!(is_voter(&group, MISSING));
+    assert!(!is_voter(&group, client));
 }
 
 #[test]
