@@ -262,7 +262,7 @@ fn status_names_the_settings_that_keep_the_voters_as_they_are() {
         status.contains("--bootstrap-expect is 5, but the cluster has 3 voters"),
         "{status}"
     );
-    assert!(status.contains("set the same value on a and b"), "{status}");
+    assert!(status.contains("set the same value on a, b"), "{status}");
     assert_succeeds(&spare, "voters replace c --yes");
     wait_for_voters(&spare, ["a", "b", "x"]);
 }

@@ -40,7 +40,10 @@ fn advice_table() -> Vec<(&'static str, AdviceCoverage)> {
         // Status reports.
         (
             "is not a duration from 1s to 5m",
-            Flags("--server-timeout 0s", &["--server-timeout 30s"]),
+            Flags(
+                "--server-timeout 0s",
+                &["--server etcd --server-timeout 30s"],
+            ),
         ),
         (
             "takes no address, because the server calls",
@@ -122,15 +125,21 @@ fn advice_table() -> Vec<(&'static str, AdviceCoverage)> {
         ),
         (
             "is not a valid number of voters: write",
-            Flags("--voters x", &["--voters 3", "--voters 5", ""]),
+            Flags(
+                "--voters x",
+                &["--server etcd --voters 3", "--server etcd --voters 5", ""],
+            ),
         ),
         (
             "would leave no voters: give an odd number",
-            Flags("--voters 0", &["--voters 1", ""]),
+            Flags("--voters 0", &["--server etcd --voters 1", ""]),
         ),
         (
             "is even and tolerates no more failures",
-            Flags("--voters 4", &["--voters 3", "--voters 5"]),
+            Flags(
+                "--voters 4",
+                &["--server etcd --voters 3", "--server etcd --voters 5"],
+            ),
         ),
         (
             "has an IPv6 address without brackets",

@@ -43,6 +43,15 @@ fn coverage_table() -> Vec<(&'static str, MessageCoverage)> {
     vec![
         ("the agents keep as many voters as", succeeded()),
         ("the cluster keeps its {} voters", succeeded()),
+        ("Fix what `chronik-agent discovery` shows", Informational),
+        (
+            "fix the lookup that `chronik-agent discovery` shows",
+            Informational,
+        ),
+        (
+            "if an instance belongs to no cluster, stop it or run",
+            Test("wait_for_older_instances_ends_with_each_of_its_fixes"),
+        ),
         (
             "otherwise run `chronik-agent leave --for-good` on",
             Test("vote_of_a_host_that_leaves_for_good_passes_on_without_any_flag"),
