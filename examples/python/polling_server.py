@@ -11,6 +11,7 @@ from store import Store
 from agent import Json, urlopen, write_durably
 
 AGENT = "http://127.0.0.1:7947/v1"
+UNSAFE_FLAG = "start the agents without --replace-voters, which moves votes before the data is copied"
 
 
 def get(url: str) -> Json:
@@ -39,16 +40,26 @@ def first_peers(me: str) -> list[str]:
     if answer.get("decision") == "bootstrap":
         return [address(founder) for founder in answer["founders"]]
 
+    if answer.get("decision") != "join":
+        return []
+
     # New stores could elect one of themselves, so each waits until the running cluster has added it.
-    for voter in answer.get("voters", []):
-        if voter["addr"] and me in (peers := members(get(f"http://{address(voter, 8000)}/status"))):
+    for host in get(f"{AGENT}/members?status=alive&role=server").get("members", []):
+        if me in (peers := members(get(f"http://{address(host, 8000)}/status"))):
             return peers
     return []
+
+
+def moves_votes_at_once() -> bool:
+    return bool(get(f"{AGENT}/info").get("config", {}).get("replace_voters"))
 
 
 def wait_for_first_start() -> Json:
     while not (node := get(f"{AGENT}/self")):
         time.sleep(1)
+
+    if moves_votes_at_once():
+        sys.exit(UNSAFE_FLAG)
 
     me = address(node)
     while me not in (peers := first_peers(me)):
@@ -75,8 +86,12 @@ def next_step(status: Json, voters: set[str]) -> Json | None:
 
 
 def follow_voters(store: Store) -> None:
+    if moves_votes_at_once():
+        print(UNSAFE_FLAG, file=sys.stderr)
+        return
+
     voters = get(f"{AGENT}/bootstrap?look=true").get("voters")
-    if not voters or not all(voter["addr"] for voter in voters):
+    if not voters or not all(voter.get("addr") for voter in voters):
         return
 
     status = store.status()
@@ -92,6 +107,8 @@ saved = data / "members.json"
 if not saved.exists():
     write_durably(saved, json.dumps(wait_for_first_start()))
 config = json.loads(saved.read_text())
+if (local := get(f"{AGENT}/self")) and address(local) != config["me"]:
+    sys.exit(f"{data} belongs to {config['me']}: restore that address, or move it aside to join as a new member")
 store = Store(data, config["me"], config["peers"])
 
 while True:

@@ -224,7 +224,12 @@ pub(super) fn renewal_advice(situation: &Situation<'_>) -> Option<String> {
 
     let mut hosts = facts.membership.active_servers();
     let can_list_hosts = hosts.any(|host| ReservedTag::Scope.of(&host.tags).is_some());
-    let reason = if facts.voter_list.has_had_server {
+    let mut remarks = facts.bootstrap.remarks.iter();
+    let has_rival = remarks.any(|remark| matches!(remark, Reason::TwoClusters { .. }));
+
+    let reason = if has_rival {
+        "a second cluster has the same name".to_owned()
+    } else if facts.voter_list.has_had_server {
         "a server has reported data".to_owned()
     } else if !can_list_hosts {
         "their providers cannot confirm that a host is gone".to_owned()
@@ -264,6 +269,9 @@ fn describe_obstacle(situation: &Situation<'_>, obstacle: &Obstacle) -> String {
 pub(super) fn override_advice(situation: &Situation<'_>, cluster: &Cluster) -> Option<Advice> {
     let facts = situation.facts;
     let mut hosts: Vec<_> = facts.membership.active_servers().collect();
+
+    // An override must not draw hosts away from another cluster.
+    hosts.retain(|host| host.founding.cluster_id.is_none_or(|id| id == cluster.id));
 
     // Gossip still lists a voter that has only just stopped answering.
     for voter in situation.voters.iter().filter(|voter| !voter.is_in_contact) {

@@ -131,6 +131,15 @@ impl<'a> ReasonContext<'a> {
                  why not"
                     .to_owned()
             }
+            // Such a server cannot tell its agent that the data is out of the way.
+            Reason::ClusterGivenUp { .. }
+                if !self.has_driver() && self.bootstrap.server.is_none() =>
+            {
+                format!(
+                    "{}; if it only polls, also stop this agent and move its --state-dir aside",
+                    reason.remedy()
+                )
+            }
             _ => return None,
         };
         Some(fix)
