@@ -102,10 +102,6 @@ fn coverage_table() -> Vec<(&'static str, MessageCoverage)> {
         ),
         ("the voters have not changed, because", succeeded()),
         (
-            "if it is permanently gone, start a new host and run",
-            succeeded(),
-        ),
-        (
             "declined an agent of release 0.4.0",
             Test("reinstalled_seed_accepts_an_older_agent_depending_on_its_other_seeds"),
         ),
