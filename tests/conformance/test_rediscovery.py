@@ -124,7 +124,7 @@ def test_voters_replace_by_hand(cluster):
     successor = start(cluster, flags)
     wait_until_met([first, second, successor])
     fix = first.problems()["voter_failed"]["fix"]
-    assert f"voters replace {gone}" in fix and "--replace-voters" in fix
+    assert f"voters replace {gone}" in fix and "takes its place by itself" in fix
 
     voters = " ".join(f"--voter {host.api('/v1/members')['self']}" for host in (first, second, successor))
     refused = successor.run(f"chronik-agent bootstrap complete {voters}")
