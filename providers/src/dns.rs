@@ -111,12 +111,16 @@ impl Provider {
             None => vec![query.name().clone()],
         };
 
+        // Name servers often refuse a short name as written. If a search domain has it, that form was not meant.
+        let tried_before_search = usize::from(names.first() == Some(query.name()));
+
         let mut errors: Vec<DnsLookupError> = Vec::new();
         for name in names {
             match look_up(&query.with_name(name), servers, self.default_port).await {
                 Ok(mut found) => {
-                    // An earlier name whose lookup has failed may be the one that was meant.
-                    for error in errors.iter().filter(|error| !error.is_absence()) {
+                    // An earlier search domain whose lookup has failed may be the one that was meant.
+                    let earlier_domains = errors.iter().skip(tried_before_search);
+                    for error in earlier_domains.filter(|error| !error.is_absence()) {
                         found.record_problem(error);
                     }
                     return Ok(found);
