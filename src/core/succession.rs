@@ -348,6 +348,11 @@ impl Succession {
         self.select_cluster(view.cluster);
 
         for member in view.membership.members.values() {
+            // Every departed voter still announces the list that it last knew.
+            let own_index = self.consensus().map(|consensus| consensus.list().index);
+            if announcement::index_of(member) < own_index {
+                continue;
+            }
             if let Some(list) = announcement::list_of(member, view.cluster.id) {
                 self.learn(member.id, &list, view);
             }

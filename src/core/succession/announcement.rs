@@ -43,6 +43,12 @@ pub(super) fn list_of(member: &Member, cluster_id: ClusterId) -> Option<VoterLis
     (announced == cluster_id).then_some(list)
 }
 
+/// Returns the index of the list that `member` announces, without parsing its voters.
+pub(super) fn index_of(member: &Member) -> Option<u64> {
+    let value = ReservedTag::Succession.of(&member.tags)?;
+    value.split(':').nth(1)?.parse().ok()
+}
+
 /// Returns the cluster and the voters in a value of [`ReservedTag::Succession`].
 pub fn announced_voters(value: &str) -> Option<(ClusterId, Vec<NodeId>)> {
     let (cluster_id, list) = decode(value)?;
