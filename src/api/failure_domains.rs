@@ -18,7 +18,7 @@ pub(crate) struct QuorumResponse {
     pub(crate) quorum: super::Quorum,
     /// Whose list of voters counts.
     pub(crate) voter_source: VoterSource,
-    /// True if the agents have started their list anew after the loss of a majority.
+    /// True if the agents have restarted their list after the loss of a majority.
     pub(crate) voter_list_restarted: bool,
     /// The current voters; empty before the bootstrap.
     pub(crate) voter_list: Vec<QuorumVoter>,

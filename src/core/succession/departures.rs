@@ -33,7 +33,7 @@ pub(super) struct Departures {
 }
 
 impl Departures {
-    /// Judges every voter anew. `timeout` is the value of `--replace-failed`.
+    /// Evaluates every voter again. `timeout` is the value of `--replace-failed`.
     pub(super) fn assess(
         &self,
         policy: &Policy<'_>,

@@ -69,7 +69,7 @@ impl Intent {
         });
     }
 
-    /// Returns the change that `me` wants next. An operator's request comes before its own wish for a vote.
+    /// Returns the change that `me` proposes next. An operator's request takes precedence over an automatic replacement.
     pub(super) fn proposal(
         &self,
         me: NodeId,

@@ -21,7 +21,7 @@ pub struct VoterListReport {
     pub gone: BTreeMap<NodeId, Departure>,
     /// The number of voters that the agents aim for. This and the following fields describe only the agents' own list.
     pub target_size: usize,
-    /// True if the list was started anew after the loss of a majority.
+    /// True if the list was restarted after the loss of a majority.
     pub is_restarted: bool,
     /// This agent's `--replace-failed`; `None` for `never`.
     pub replace_after: Option<Duration>,
