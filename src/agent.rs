@@ -1,15 +1,14 @@
 //! Starts the agent: binds the sockets, loads the persistent state, and runs the tasks until one of them ends.
 
 mod address_watch;
+mod checks;
 mod cloud_region;
 mod cloud_tags;
 mod core_settings;
 mod crash_watch;
-mod datacenter_notices;
-mod endpoint_checks;
 mod error;
-pub(crate) mod event_hooks;
 mod event_loop;
+mod events;
 mod future_start;
 mod key_reload;
 mod membership_rpc;
@@ -24,11 +23,9 @@ mod publish_snapshots;
 mod quarantine;
 mod reload;
 mod seed_polling;
-mod snapshot_diff;
 mod snapshot_schedule;
 mod succession_store;
 mod timerfd;
-mod user_events;
 mod view_tracker;
 mod wait_reason_log;
 
@@ -60,14 +57,18 @@ use tokio::{
 use zeroize::Zeroizing;
 
 use self::{
+    checks::own_endpoints,
     crash_watch::CrashWatch,
-    event_hooks::{Handler, dispatch::Dispatcher},
     event_loop::{EventLoop, EventLoopInputs, EventLoopOutputs},
+    events::{
+        dispatch::Dispatcher,
+        handler::{self, Handler},
+        user_events::UserEventTask,
+    },
     publish_snapshots::Publisher,
     quarantine::{Arrival, Clearance},
     reload::ConfigReloader,
     succession_store::SuccessionStore,
-    user_events::UserEventTask,
 };
 pub use self::{error::AgentError, event_loop::AgentExit};
 use crate::{
@@ -346,7 +347,7 @@ impl Agent {
         let is_draining = drain_record::exists(&config.state_dir);
         if is_draining {
             tracing::info!("this host is still drained, so clients are not sent to it");
-            endpoint_checks::mark_draining(&mut metadata);
+            own_endpoints::mark_draining(&mut metadata);
         }
 
         // In quarantine, the agent gossips under a derived cluster name, so that it meets only other copies.
@@ -497,7 +498,7 @@ impl Agent {
         let (api_stop_tx, mut api_stop_rx) = watch::channel(false);
         let mut tasks = JoinSet::new();
         let config = self.configuration.now().config.clone();
-        endpoint_checks::check_once(&config.flags.member.endpoint_checks, &self.handle).await;
+        own_endpoints::check_once(&config.flags.member.endpoint_checks, &self.handle).await;
 
         // After `stop`, the leave waits until none of the operator's features needs the event loop any more.
         let stop = self.operator.delay_stop(stop, self.handle.clone(), &config);
@@ -522,7 +523,7 @@ impl Agent {
                 self.handle.clone(),
             );
             tasks.spawn(user_events.run().map(|()| FinishedTask::Other("events")));
-            let hooks = event_hooks::run_hooks(handlers, self.handle.clone());
+            let hooks = handler::run_hooks(handlers, self.handle.clone());
             tasks.spawn(hooks.map(|never| match never {}));
         }
 
@@ -552,7 +553,7 @@ impl Agent {
             tasks.spawn(dns.serve(self.handle.clone()).map(|never| match never {}));
         }
 
-        let checks = endpoint_checks::run_checks(
+        let checks = own_endpoints::run_checks(
             config.flags.member.endpoint_checks.clone(),
             self.handle.clone(),
         );
@@ -638,7 +639,7 @@ fn create_handle(
     let has_clients = config.flags.dns.is_some() || !config.flags.hooks().is_empty();
     handle.channels.has_clients.send_replace(has_clients);
 
-    let results = endpoint_checks::initial_results(&config.flags.member.endpoint_checks);
+    let results = own_endpoints::initial_results(&config.flags.member.endpoint_checks);
     handle.channels.endpoint_checks.send_replace(results);
     handle
 }

@@ -31,11 +31,10 @@ use chronik_core::{
     membership::{DIMENSIONS, MemberStatus, Reach},
     node::{ClusterName, Endpoints, Epoch, NodeId, NodeName, Role, Tags},
     quorum::{Basis, QuorumStatus},
+    view::check_results::CheckResults,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-
-use crate::endpoint_check::CheckResults;
 
 pub use self::{
     discovery::{Discovery, Instance, Provider},

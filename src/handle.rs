@@ -206,7 +206,7 @@ pub(crate) struct QuarantineLink {
 #[derive(Debug, Default)]
 pub(crate) struct LoopChannels {
     pub(crate) versions: watch::Sender<Arc<MemberVersions>>,
-    pub(crate) view: watch::Sender<Arc<crate::view::View>>,
+    pub(crate) view: watch::Sender<Arc<chronik_core::view::View>>,
     /// True if the agent has DNS or a handler, or has been asked for the servers or the event stream.
     pub(crate) has_clients: watch::Sender<bool>,
     pub(crate) user_events: user_event_link::UserEventLink,
@@ -219,7 +219,7 @@ pub(crate) struct LoopChannels {
     /// The seeds that have led to an agent with another address, as a load balancer does.
     pub(crate) alias_seeds: watch::Sender<BTreeSet<SocketAddr>>,
     /// The results of `--endpoint-check`, which the event loop announces.
-    pub(crate) endpoint_checks: watch::Sender<crate::endpoint_check::CheckResults>,
+    pub(crate) endpoint_checks: watch::Sender<chronik_core::view::check_results::CheckResults>,
     /// True while this host is drained, which the event loop announces.
     pub(crate) is_draining: watch::Sender<bool>,
     /// This host's zone, region and tags from `copy_tags`, which the event loop announces.
@@ -288,12 +288,12 @@ impl Handle {
     }
 
     #[cfg(feature = "dns")]
-    pub(crate) fn usable_servers(&self) -> Arc<crate::server_list::ShownServers> {
+    pub(crate) fn usable_servers(&self) -> Arc<crate::services::server_list::ShownServers> {
         self.operator.usable_servers()
     }
 
     /// Returns the members and endpoints that clients can use, and whether those are all.
-    pub(crate) fn view(&self) -> Arc<crate::view::View> {
+    pub(crate) fn view(&self) -> Arc<chronik_core::view::View> {
         self.channels.view.borrow().clone()
     }
 

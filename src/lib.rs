@@ -70,7 +70,6 @@ pub mod config;
 mod disk_space;
 #[cfg(feature = "dns")]
 mod dns;
-mod endpoint_check;
 mod fingerprints;
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]
@@ -84,13 +83,11 @@ pub mod os;
 mod pki;
 pub mod preflight;
 pub mod retry_join;
-mod server_list;
 pub mod servers;
-mod service_health;
+mod services;
 pub mod snapshot;
 pub mod storage;
 mod user_event;
-mod view;
 
 pub use chronik_core::{
     admission, backoff, bootstrap, counters, escape, gossip, machine, membership, membership_rpc,

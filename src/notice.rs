@@ -15,7 +15,7 @@ use chronik_core::{
 use chronik_rules::planner::ChangeRecord;
 use tracing::Level;
 
-use crate::{server_list::ServerList, user_event::ReceivedEvent};
+use crate::{services::server_list::ServerList, user_event::ReceivedEvent};
 
 /// Maximum number of names in one message; the rest appear as "and N more".
 const MAX_NAMES: usize = 10;

@@ -29,7 +29,7 @@ use tokio::{net::TcpStream, sync::mpsc, task::JoinSet};
 
 use super::{
     crash_watch::CrashWatch,
-    event_hooks::dispatch::Dispatcher,
+    events::dispatch::Dispatcher,
     membership_rpc::MembershipRpcRouter,
     peer_cache::PeerAddressCache,
     pending_replies::PendingReplies,

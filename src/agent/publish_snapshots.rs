@@ -13,20 +13,19 @@ use chronik_core::{
     membership::{Membership, ReservedTag},
     mode::shows_server,
     node::NodeId,
+    view::check_results,
 };
 use chronik_rules::planner::SharedState;
 use tokio::sync::watch;
 
 use super::{
     cloud_tags::Location,
-    event_hooks::dispatch::Dispatcher,
-    snapshot_diff::SnapshotDiffer,
+    events::{dispatch::Dispatcher, snapshot_diff::SnapshotDiffer},
     snapshot_schedule::SnapshotSchedule,
     view_tracker::{PROBE_INTERVAL, ViewTracker},
     wait_reason_log::ReasonLog,
 };
 use crate::{
-    endpoint_check,
     handle::LoopChannels,
     net::{own_instance, port_probes::PortProbes},
     notice::{Event, History},
@@ -135,7 +134,7 @@ impl Publisher {
         self.publish_join_results(machine.gossip());
 
         let detach = *self.channels.detach.borrow();
-        let checks = endpoint_check::encode(
+        let checks = check_results::encode(
             &self.channels.endpoint_checks.borrow(),
             &machine.gossip().own_metadata().endpoints,
             *self.channels.is_draining.borrow(),

@@ -14,13 +14,17 @@ use std::{
     time::Duration,
 };
 
-use chronik_core::{discovery::ProviderSeeds, membership::MemberStatus, node::NodeId};
+use chronik_core::{
+    discovery::ProviderSeeds,
+    membership::MemberStatus,
+    node::NodeId,
+    view::{Completeness, View},
+};
 
 use self::{completeness::CompletenessRule, host::Host};
 use crate::{
     net::port_probes::{PortStates, WantedPorts},
     snapshot::Snapshot,
-    view::{Completeness, View},
 };
 
 /// The longest interval between two probes of a port, which is that of the member's own checks.

@@ -6,19 +6,17 @@ use chronik_core::{
     membership::{Member, MemberStatus, ReservedTag},
     node::{Endpoints, NodeId, Tags},
     string_enum::StringEnum as _,
+    view::{
+        UsableServer,
+        check_results::{self, CheckResults},
+    },
 };
 use chronik_rules::planner::ChangeAction;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Time;
-use crate::{
-    endpoint_check::{self, CheckResults},
-    notice,
-    server_list::UsableServer,
-    snapshot::AgentStartupInfo,
-    user_event::UserEvent,
-};
+use crate::{notice, snapshot::AgentStartupInfo, user_event::UserEvent};
 
 /// The response to `GET /v1/notices`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -182,8 +180,8 @@ impl DetailedSubject {
             subject,
             tags: member.map(visible_tags),
             endpoints: member.map(|member| member.endpoints.clone()),
-            checks: member.map(endpoint_check::results_of),
-            draining: member.is_some_and(endpoint_check::is_draining),
+            checks: member.map(check_results::results_of),
+            draining: member.is_some_and(check_results::is_draining),
         }
     }
 }

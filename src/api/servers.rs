@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::server_list::ServerList;
+use crate::services::server_list::ServerList;
 
 /// The response to `GET /v1/servers`.
 #[derive(Debug, Serialize, JsonSchema)]

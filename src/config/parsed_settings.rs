@@ -25,9 +25,9 @@ use super::{
 };
 use crate::{
     backup_store::{KeyFile, StoreUrl, source::RestoreSource},
-    endpoint_check::EndpointCheck,
     pki::settings::TlsSettings,
     servers::{DEFAULT_SERVER_TIMEOUT, ServerFlag, TlsFiles},
+    services::check_definition::EndpointCheck,
 };
 
 /// The parsed value of every flag. Each value is valid on its own; `Config::new` checks that they are consistent.

@@ -39,6 +39,8 @@ pub mod string_enum;
 pub mod succession;
 #[doc(hidden)]
 pub mod turn;
+#[doc(hidden)]
+pub mod view;
 pub mod wire;
 
 pub use crate::compat::root::*;

@@ -2,13 +2,14 @@
 
 use std::{net::IpAddr, sync::Arc};
 
+use chronik_core::view::View;
 use tokio::sync::watch;
 
 use super::{
     record::normalize_name,
     zone::{Contents, Zone},
 };
-use crate::{handle::Handle, server_list::ShownServers, view::View};
+use crate::{handle::Handle, services::server_list::ShownServers};
 
 #[derive(Debug)]
 pub(super) struct ZoneSource {

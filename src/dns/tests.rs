@@ -5,7 +5,10 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
 };
 
-use chronik_core::node::Role;
+use chronik_core::{
+    node::Role,
+    view::{Completeness, UsableMember, UsableServer, View},
+};
 use hickory_proto::{
     op::{Edns, Message, MessageType, OpCode, Query, ResponseCode},
     rr::{
@@ -18,11 +21,7 @@ use super::{
     response::Transport,
     zone::{Contents, Zone},
 };
-use crate::{
-    http::fixture,
-    server_list::{ServerList, UsableServer},
-    view::{Completeness, UsableMember, View},
-};
+use crate::{http::fixture, services::server_list::ServerList};
 
 const ORIGIN: &str = "chronik.internal.";
 const LOOPBACK_UDP: Transport = Transport::Udp {

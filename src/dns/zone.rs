@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
+use chronik_core::view::{UsableMember, UsableServer, View};
 use hickory_proto::{op::ResponseCode, rr::RecordType};
 
 use super::{
@@ -11,10 +12,7 @@ use super::{
     response::{Response, Transport},
     target,
 };
-use crate::{
-    server_list::{ServerList, UsableServer},
-    view::{UsableMember, View},
-};
+use crate::services::server_list::ServerList;
 
 /// What the agent knows at one moment.
 pub(super) struct Contents<'a> {

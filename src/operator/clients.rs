@@ -4,7 +4,7 @@
 //! from gossip, because the planner's verdict reaches observers too slowly:
 //!
 //! 1. A voter's agent publishes what only it knows, such as whether its server leads, in a reserved tag
-//!    (`server_list`). `usable_servers::own_claim` marks the server as unusable if it lags, or if a maintenance turn is
+//!    (`server_list`). `own_claim` marks the server as unusable if it lags, or if a maintenance turn is
 //!    draining it (`turn/host`).
 //! 2. On each agent, `usable_servers` takes the voters, and drops those that are down, are unusable or have lost their
 //!    data.
@@ -19,5 +19,6 @@ pub(crate) mod command;
 pub(crate) mod endpoint;
 pub(crate) mod health;
 pub(super) mod live_servers;
+pub(super) mod own_claim;
 pub(super) mod state;
 pub(super) mod usable_servers;

@@ -6,6 +6,7 @@ use chronik_core::{
     bootstrap::Author,
     machine::Machine,
     membership::{ReservedTag, held_back::HeldBack},
+    view::{Completeness, View},
     wire::EncryptionStatus,
 };
 use chronik_rules::{
@@ -18,7 +19,7 @@ use tokio::sync::{mpsc, watch};
 
 use super::{
     backup::{state::RecoveryQuery, task::host_update::PendingUpdate},
-    clients::usable_servers::{UsableServers, own_claim},
+    clients::{own_claim::own_claim, usable_servers::UsableServers},
     repair::{change_events::ChangeEvents, survivor},
     state::OperatorState,
     status::{finding_log::FindingLog, report::Sources, tracker::StatusTracker},
@@ -29,7 +30,6 @@ use crate::{
     notice::Event,
     servers::{LocalServerState, PolledServerStatus},
     snapshot::{AgentStartupInfo, Snapshot},
-    view::{Completeness, View},
 };
 
 pub(crate) struct LoopHooks {

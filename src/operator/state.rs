@@ -73,7 +73,9 @@ impl OperatorState {
     }
 
     #[cfg(feature = "dns")]
-    pub(crate) fn usable_servers(&self) -> std::sync::Arc<crate::server_list::ShownServers> {
+    pub(crate) fn usable_servers(
+        &self,
+    ) -> std::sync::Arc<crate::services::server_list::ShownServers> {
         self.clients.servers()
     }
 

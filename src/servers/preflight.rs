@@ -6,7 +6,7 @@ use std::path::Path;
 use super::client::tls::connector;
 use super::{admin_credential, client::tls::TlsFiles, error::Fault, server_flag::ServerFlag};
 #[cfg(feature = "tls")]
-use crate::endpoint_check::{CheckMethod, EndpointCheck};
+use crate::check_results::{CheckMethod, EndpointCheck};
 
 /// Opens and parses each configured file. Returns one message for each unusable file, beginning with its flag.
 pub(crate) fn check_files(server: Option<&ServerFlag>, files: &TlsFiles) -> Vec<String> {

@@ -10,10 +10,11 @@ use chronik_core::{
     discovery::ProviderSeeds,
     membership::{Member, MemberStatus},
     node::NodeId,
+    view::Completeness,
 };
 
 use super::host::Host;
-use crate::{snapshot::Snapshot, view::Completeness};
+use crate::snapshot::Snapshot;
 
 /// Time without an arrival after which no running agent is expected. It is the longest wait between two attempts to join.
 const SETTLE_TIME: Duration = Duration::from_secs(3);

@@ -10,14 +10,10 @@ use chronik_core::{
     membership::{Member, MemberStatus},
     mode::shows_server,
     node::Role,
+    view::{Completeness, UsableMember, UsableServer, check_results},
 };
 
-use crate::{
-    endpoint_check,
-    net::port_probes::{Port, PortState, PortStates, on_host_of},
-    server_list::UsableServer,
-    view::{Completeness, UsableMember},
-};
+use crate::net::port_probes::{Port, PortState, PortStates, on_host_of};
 
 /// Time for which a service stays listed after its agent has left. It covers an upgrade of the package or the image.
 const HOLD_AFTER_LEAVE: Duration = Duration::from_secs(60);
@@ -184,7 +180,7 @@ impl Host {
             return None;
         }
 
-        let checks = endpoint_check::results_of(&self.member);
+        let checks = check_results::results_of(&self.member);
         server.has_failing_check |= checks
             .keys()
             .any(|name| !server.endpoints.contains_key(name));
@@ -207,7 +203,7 @@ impl Host {
 fn describe(member: &Member) -> UsableMember {
     UsableMember {
         role: member.role,
-        is_draining: endpoint_check::is_draining(member),
+        is_draining: check_results::is_draining(member),
         server: Arc::new(UsableServer::of(member, None)),
     }
 }

@@ -9,6 +9,7 @@ use chronik_core::{
         MemberStatus::{Alive, Failed, Left},
     },
     node::Epoch,
+    view::Completeness::{Complete, CutOff, Joining},
 };
 
 use super::*;
@@ -16,7 +17,6 @@ use crate::{
     http::fixture,
     net::port_probes::PortState::{self, Open, Pending, Refused, Unreachable},
     snapshot::ProviderReport,
-    view::Completeness::{Complete, CutOff, Joining},
 };
 
 /// The member number of the agent under test.

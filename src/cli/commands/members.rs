@@ -7,6 +7,7 @@ use chronik_core::{
     membership::{MemberStatus, Reach, ReservedTag},
     node::Role,
     string_enum::StringEnum,
+    view::check_results::CheckState,
 };
 use clap::{
     Args, ValueEnum,
@@ -20,7 +21,6 @@ use crate::{
         error::CliError,
         output::{Format, Outcome, Output, relative_time::age, summary, table, watch::WatchFlags},
     },
-    endpoint_check::CheckState,
 };
 
 /// The flags of `members`.

@@ -25,6 +25,8 @@ macro_rules! reserved_tags {
 }
 
 reserved_tags! {
+    /// How other agents can run the checks of `--endpoint-check` while this agent is absent.
+    CheckSpecs = "chronik.check_specs",
     /// The results of `--endpoint-check`.
     Checks = "chronik.checks",
     /// What is wrong on the agent's host.

@@ -1,6 +1,6 @@
 //! Handles `POST /v1/drain`, which takes this host out of the answers to clients, or puts it back.
 //!
-//! The host announces a drain among the results of its checks (`endpoint_check`), so that release 0.6.0 also obeys it.
+//! The host announces a drain among the results of its checks (`core/view/check_results`), so that release 0.6.0 also obeys it.
 
 use std::time::{Duration, Instant};
 
@@ -10,13 +10,11 @@ use axum::{
     http::{HeaderMap, StatusCode},
     response::Response,
 };
-use chronik_core::membership::MemberStatus;
-use chronik_core::mode::shows_server;
+use chronik_core::{membership::MemberStatus, mode::shows_server, view::check_results};
 use tokio::time::timeout;
 
 use crate::{
     api::drain::{DrainRequest, DrainResponse},
-    endpoint_check,
     handle::{Handle, Stopped},
     http::{
         request::body::read_json,
@@ -140,7 +138,7 @@ async fn wait_for_clients(
 }
 
 fn shows_drain(snapshot: &Snapshot) -> bool {
-    snapshot.myself().is_some_and(endpoint_check::is_draining)
+    snapshot.myself().is_some_and(check_results::is_draining)
 }
 
 /// Waits until the view is complete, and shows contact with the members after `since`.

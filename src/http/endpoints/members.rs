@@ -11,18 +11,17 @@ use bytes::Bytes;
 use chronik_core::{
     membership::{Coordinate, Member, MemberStatus, datacenter},
     node::{Role, TagKey, Tags},
+    view::{View, check_results},
 };
 
 use crate::{
     api::{self, bootstrap::ServerState},
-    endpoint_check,
     http::{
         request::query::Query,
         response::{IndexedResponse, age, json::json, problem::Problem},
         state::Api,
     },
     snapshot::{MemberVersions, Snapshot},
-    view::View,
 };
 
 /// Handles `GET /v1/members`. A long poll first waits for a change. Only the unfiltered list is cached.
@@ -83,8 +82,8 @@ pub(crate) fn to_api_members<'a>(
         member: to_api_member(snapshot, member, &sources),
         version: versions.get(&member.id).map(ToString::to_string),
         datacenter: datacenter::of(&member.tags).map(str::to_owned),
-        checks: endpoint_check::results_of(member),
-        draining: endpoint_check::is_draining(member),
+        checks: check_results::results_of(member),
+        draining: check_results::is_draining(member),
     })
 }
 

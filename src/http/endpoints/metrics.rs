@@ -44,7 +44,7 @@ use crate::{
     os::{log, process_stats::ProcessStats, quota::QuotaUsage},
     pki::finding::{TlsState, Watched},
     servers::launch::data_dir::unix_ms,
-    service_health::ServiceHealth,
+    services::check_summary::ServiceHealth,
     snapshot::Snapshot,
 };
 

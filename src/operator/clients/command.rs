@@ -2,7 +2,7 @@
 
 use std::{io, sync::Arc};
 
-use chronik_core::escape::shown;
+use chronik_core::{escape::shown, view::UsableServer};
 use clap::Args;
 
 use crate::{
@@ -12,7 +12,7 @@ use crate::{
         error::CliError,
         output::{Format, Outcome, Output, table, watch::WatchFlags},
     },
-    server_list::{ServerList, UsableServer},
+    services::server_list::ServerList,
 };
 
 const PATH: &str = "/v1/servers";

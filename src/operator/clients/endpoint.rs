@@ -10,6 +10,7 @@ use axum::{
 use chronik_core::{
     membership::Membership,
     node::{ClusterName, EndpointName},
+    view::{Completeness, UsableServer},
 };
 
 use crate::{
@@ -20,8 +21,7 @@ use crate::{
         response::{IndexedResponse, json::json, problem::Problem},
         state::Api,
     },
-    server_list::{ServerList, ServersUnknown, UsableServer},
-    view::Completeness,
+    services::server_list::{ServerList, ServersUnknown},
 };
 
 pub(crate) async fn get(

@@ -1,11 +1,10 @@
 //! Lists the usable members with the role `server`, in a deployment that uses only discovery.
 
-use chronik_core::{mode::VoterSource, node::Role, quorum::QuorumStatus};
+use chronik_core::{mode::VoterSource, node::Role, quorum::QuorumStatus, view::View};
 
 use crate::{
     operator::status::report::Sources,
-    server_list::{ServerList, ServersUnknown},
-    view::View,
+    services::server_list::{ServerList, ServersUnknown},
 };
 
 /// Returns true if the members stand for the servers, because no agent has a server or is about to start one.

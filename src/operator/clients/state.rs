@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::{
     operator::published::{Changes, Published},
-    server_list::ShownServers,
+    services::server_list::ShownServers,
 };
 
 #[derive(Debug)]

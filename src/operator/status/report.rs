@@ -26,10 +26,10 @@ use crate::{
     operator::{backup::state::BackupLink, repair::state::RepairState, state::OperatorState},
     os::{clock::now, kubernetes},
     pki::finding::Finding,
-    server_list::claimed_leader,
     servers::{
         Kind, LocalServerState, PolledServerStatus, Recovery, ServerFlag, launch::data_dir::unix_ms,
     },
+    services::server_list::claimed_leader,
     snapshot::{ProviderReport, Snapshot},
 };
 

@@ -3,7 +3,7 @@
 use chronik_rules::status::{Code, Problem, list};
 
 use crate::{
-    service_health::{EndpointHosts, ServiceHealth},
+    services::check_summary::{EndpointHosts, ServiceHealth},
     snapshot::Snapshot,
 };
 

@@ -120,7 +120,19 @@ const MOVED: &[(&str, &str)] = &[
     ),
     (
         "chronik_agent::host::reactions",
+        "chronik_agent::agent::events::handler",
+    ),
+    (
         "chronik_agent::agent::event_hooks",
+        "chronik_agent::agent::events::handler",
+    ),
+    (
+        "chronik_agent::agent::user_events",
+        "chronik_agent::agent::events::user_events",
+    ),
+    (
+        "chronik_agent::agent::endpoint_checks",
+        "chronik_agent::agent::checks::own_endpoints",
     ),
     (
         "chronik_agent::host::reporter::changing",

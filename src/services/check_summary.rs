@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use chronik_core::{membership::Membership, node::EndpointName};
-
-use crate::endpoint_check::{self, CheckState};
+use chronik_core::{
+    membership::Membership,
+    node::EndpointName,
+    view::check_results::{self, CheckState},
+};
 
 #[derive(Debug, Default)]
 pub(crate) struct ServiceHealth<'a> {
@@ -27,12 +29,12 @@ impl<'a> ServiceHealth<'a> {
     pub(crate) fn of(membership: &'a Membership) -> Self {
         let mut health = Self::default();
         for member in membership.active() {
-            let is_draining = endpoint_check::is_draining(member);
+            let is_draining = check_results::is_draining(member);
             if is_draining {
                 health.draining.push(member.name.to_string());
             }
 
-            let results = endpoint_check::results_of(member);
+            let results = check_results::results_of(member);
             for endpoint in member.endpoints.keys() {
                 let hosts = health.endpoints.entry(endpoint).or_default();
                 if is_draining {

@@ -2,16 +2,11 @@
 
 use std::{convert::Infallible, time::Duration};
 
-use bytes::Bytes;
-use chronik_core::membership::{Metadata, ReservedTag};
-use futures_util::future::join_all;
-use http_body_util::Empty;
-use hyper::{
-    Request,
-    client::conn::http1,
-    header::{CONNECTION, HOST},
+use chronik_core::{
+    membership::{Metadata, ReservedTag},
+    view::check_results::{self, CheckResults, CheckState},
 };
-use hyper_util::rt::TokioIo;
+use futures_util::future::join_all;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpStream,
@@ -19,9 +14,9 @@ use tokio::{
 };
 
 use crate::{
-    endpoint_check::{self, CheckMethod, CheckResults, CheckState, EndpointCheck},
     handle::Handle,
     servers::connect_for_check,
+    services::check_definition::{CheckMethod, EndpointCheck},
 };
 
 /// Time between the end of one check and the start of the next.
@@ -31,7 +26,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 const FAILURE_THRESHOLD: u32 = 2;
 
 /// Returns the results before the first check. No endpoint is offered to clients until it has responded.
-pub(super) fn initial_results(checks: &[EndpointCheck]) -> CheckResults {
+pub(crate) fn initial_results(checks: &[EndpointCheck]) -> CheckResults {
     checks
         .iter()
         .map(|check| (check.endpoint.clone(), CheckState::Failing))
@@ -39,7 +34,7 @@ pub(super) fn initial_results(checks: &[EndpointCheck]) -> CheckResults {
 }
 
 /// Runs each check before the agent gossips, so that a restart does not announce a working service as failing.
-pub(super) async fn check_once(checks: &[EndpointCheck], handle: &Handle) {
+pub(crate) async fn check_once(checks: &[EndpointCheck], handle: &Handle) {
     let results = checks
         .iter()
         .map(|check| timeout(TIMEOUT, probe(check, handle)));
@@ -53,12 +48,12 @@ pub(super) async fn check_once(checks: &[EndpointCheck], handle: &Handle) {
 }
 
 /// Adds a drain to the metadata with which the agent starts.
-pub(super) fn mark_draining(metadata: &mut Metadata) {
-    let announced = endpoint_check::encode(&CheckResults::new(), &metadata.endpoints, true);
+pub(crate) fn mark_draining(metadata: &mut Metadata) {
+    let announced = check_results::encode(&CheckResults::new(), &metadata.endpoints, true);
     ReservedTag::Checks.write(&mut metadata.tags, announced.as_deref());
 }
 
-pub(super) async fn run_checks(checks: Vec<EndpointCheck>, handle: Handle) -> Infallible {
+pub(crate) async fn run_checks(checks: Vec<EndpointCheck>, handle: Handle) -> Infallible {
     join_all(checks.iter().map(|check| run_check(check, &handle))).await;
     std::future::pending().await
 }
@@ -134,33 +129,13 @@ async fn probe_address(address: &str, method: &CheckMethod) -> Result<(), String
     }
 }
 
-/// Sends `GET path`, and succeeds on a status from 200 to 399, as a Kubernetes probe does.
+/// Succeeds on a status from 200 to 399, as a Kubernetes probe does.
 async fn request(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     host: &str,
     path: &str,
 ) -> Result<(), String> {
-    let request = Request::get(path)
-        .header(HOST, host)
-        .header(CONNECTION, "close");
-    let request = request
-        .body(Empty::<Bytes>::new())
-        .map_err(|error| error.to_string())?;
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream))
-        .await
-        .map_err(|error| error.to_string())?;
-
-    let drive_connection = async {
-        // The response reports any error of the connection.
-        connection.await.ok();
-        std::future::pending().await
-    };
-    let response = tokio::select! {
-        response = sender.send_request(request) => response,
-        never = drive_connection => never,
-    };
-
-    let status = response.map_err(|error| error.to_string())?.status();
+    let status = super::http_request::get(stream, host, path).await?;
     if status.is_success() || status.is_redirection() {
         Ok(())
     } else {

@@ -1,15 +1,14 @@
 //! Defines the list of servers that clients should use, and the gossip tag in which an agent describes its own server.
 
-use std::{net::IpAddr, sync::Arc};
+use std::sync::Arc;
 
 use chronik_core::{
-    membership::{Member, Membership, ReservedTag, datacenter},
-    node::{Endpoints, NodeId, NodeName, Tags},
+    membership::{Member, Membership, ReservedTag},
+    node::{NodeId, NodeName},
+    view::UsableServer,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-
-use crate::endpoint_check;
 
 /// What a voter's agent knows about its server, beyond the bootstrap summary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,45 +62,6 @@ pub(crate) struct ServerList {
     pub(crate) leader: Option<NodeName>,
     /// True if these are the last known servers, because this agent has no contact with their agents.
     pub(crate) stale: bool,
-}
-
-/// A server that clients can use.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub(crate) struct UsableServer {
-    /// The name of the server's agent.
-    pub(crate) name: NodeName,
-    /// The node id of the server's agent.
-    pub(crate) id: NodeId,
-    /// The IP address that the server's agent advertises.
-    pub(crate) ip: IpAddr,
-    /// True for the leader.
-    pub(crate) leader: bool,
-    /// The server's addresses, as `HOST:PORT` by name, except for those whose `--endpoint-check` fails.
-    pub(crate) endpoints: Endpoints,
-    #[serde(skip)]
-    pub(crate) has_failing_check: bool,
-    /// The server's datacenter, if its agent announces one.
-    pub(crate) datacenter: Option<String>,
-    /// The agent's tags, except for the reserved ones.
-    pub(crate) tags: Tags,
-}
-
-impl UsableServer {
-    pub(crate) fn of(agent: &Member, leader: Option<NodeId>) -> Self {
-        let mut tags = agent.tags.clone();
-        tags.retain(|key, _| !ReservedTag::has_prefix(key));
-
-        Self {
-            name: agent.name.clone(),
-            id: agent.id,
-            ip: agent.addr.ip(),
-            leader: leader == Some(agent.id),
-            endpoints: endpoint_check::usable_endpoints(agent),
-            has_failing_check: endpoint_check::has_failing_check(agent),
-            datacenter: datacenter::of(&agent.tags).map(str::to_owned),
-            tags,
-        }
-    }
 }
 
 /// The reason why an agent cannot list the servers.

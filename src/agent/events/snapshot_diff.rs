@@ -37,7 +37,7 @@ const PROVIDER_FAILURE_THRESHOLD: u32 = 3;
 /// A tracker that turns changes in the agent's state into events for operators. It holds the last reported state, and
 /// the timing of unreported changes.
 #[derive(Debug)]
-pub(super) struct SnapshotDiffer {
+pub(crate) struct SnapshotDiffer {
     /// Time at which the agent started or the cluster first formed, whichever is later.
     started: Instant,
     /// The membership at the time of the last notices about members.
@@ -81,7 +81,7 @@ struct MemberStatusChanges {
 
 impl SnapshotDiffer {
     /// Creates a tracker that logs changes relative to the snapshot `first`.
-    pub(super) fn new(first: &Snapshot) -> Self {
+    pub(crate) fn new(first: &Snapshot) -> Self {
         Self {
             started: first.taken,
             members: first.membership.clone(),
@@ -190,7 +190,7 @@ impl SnapshotDiffer {
     }
 
     /// Compares the agent state `next` with its predecessor `last`, and returns the notices that are now due.
-    pub(super) fn diff(&mut self, last: &Snapshot, next: &Snapshot, status: &Status) -> Vec<Event> {
+    pub(crate) fn diff(&mut self, last: &Snapshot, next: &Snapshot, status: &Status) -> Vec<Event> {
         let now = next.taken;
         // These come first, because they update the sets from which the notices about the quorum are chosen.
         let mut notices = self.data_loss_notices(next, status);

@@ -1,19 +1,10 @@
-//! Defines `--endpoint-check`, and the gossip tag in which an agent announces the results and a drain.
+//! Parses `--endpoint-check`.
 
-use std::{collections::BTreeMap, fmt, path::PathBuf, str::FromStr};
+use std::{fmt, path::PathBuf, str::FromStr};
 
-use chronik_core::{
-    membership::{Member, ReservedTag},
-    node::{EndpointName, Endpoints, check_endpoint},
-};
+use chronik_core::node::{EndpointName, check_endpoint};
 use chronik_providers::expand_path;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 
-/// The state of the entries that announce a drain. Release 0.6.0 takes any unknown state for a failing check.
-const DRAINING: &str = "draining";
-/// The entry that stands for the whole host, which may have no endpoint.
-const HOST_DRAINING: &str = "chronik.host=draining";
 const SHAPE: &str =
     "is not NAME=tcp, NAME=http:/PATH or NAME=https:/PATH, such as kafka=tcp or api=http:/health";
 
@@ -141,84 +132,6 @@ impl fmt::Display for EndpointCheck {
     }
 }
 
-/// The result of an endpoint's health check.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum CheckState {
-    /// The endpoint responds.
-    Passing,
-    /// The endpoint has stopped responding, or has not responded since its agent started.
-    #[serde(other)]
-    Failing,
-}
-
-/// The results of a member's checks, by endpoint.
-pub(crate) type CheckResults = BTreeMap<EndpointName, CheckState>;
-
-/// Returns the value of [`ReservedTag::Checks`], such as `api=passing,kafka=failing`.
-///
-/// A drain adds an entry for each of the `endpoints`, which replaces the check's result in release 0.6.0.
-pub(crate) fn encode(
-    results: &CheckResults,
-    endpoints: &Endpoints,
-    is_draining: bool,
-) -> Option<String> {
-    let entry = |(endpoint, state): (&EndpointName, &CheckState)| match state {
-        CheckState::Passing => format!("{endpoint}=passing"),
-        CheckState::Failing => format!("{endpoint}=failing"),
-    };
-    let mut entries: Vec<_> = results.iter().map(entry).collect();
-
-    if is_draining {
-        entries.extend(endpoints.keys().map(|name| format!("{name}={DRAINING}")));
-        entries.push(HOST_DRAINING.to_owned());
-    }
-
-    (!entries.is_empty()).then(|| entries.join(","))
-}
-
-/// Returns true if `member` is drained, so that no list for clients may have it.
-pub(crate) fn is_draining(member: &Member) -> bool {
-    let announced = ReservedTag::Checks.of(&member.tags).unwrap_or_default();
-    announced.split(',').any(|entry| entry == HOST_DRAINING)
-}
-
-/// Returns the results that `member` announces. A drain does not change them.
-pub(crate) fn results_of(member: &Member) -> CheckResults {
-    let Some(announced) = ReservedTag::Checks.of(&member.tags) else {
-        return CheckResults::new();
-    };
-
-    let parse = |entry: &str| {
-        let (endpoint, state) = entry.split_once('=')?;
-        let state = match state {
-            DRAINING => return None,
-            "passing" => CheckState::Passing,
-            _ => CheckState::Failing,
-        };
-        Some((endpoint.parse().ok()?, state))
-    };
-    announced.split(',').filter_map(parse).collect()
-}
-
-/// Returns the member's endpoints, except for those whose check fails. A drained member has none.
-pub(crate) fn usable_endpoints(member: &Member) -> Endpoints {
-    if is_draining(member) {
-        return Endpoints::new();
-    }
-
-    let results = results_of(member);
-    let mut endpoints = member.endpoints.clone();
-    endpoints.retain(|name, _| results.get(name) != Some(&CheckState::Failing));
-    endpoints
-}
-
-pub(crate) fn has_failing_check(member: &Member) -> bool {
-    results_of(member)
-        .values()
-        .any(|state| *state == CheckState::Failing)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -234,25 +147,6 @@ mod tests {
         } else {
             assert!(parsed.unwrap_err().contains("this build lacks"));
         }
-    }
-
-    /// Peers of release 0.6.0 use the last entry for an endpoint, so they would miss a drain that came first.
-    #[test]
-    fn draining_entry_comes_after_the_check_result() {
-        let web: EndpointName = "web".parse().unwrap();
-        let results = CheckResults::from([(web.clone(), CheckState::Passing)]);
-        let endpoints = Endpoints::from([(web, "10.0.0.1:80".to_owned())]);
-        let is_draining = true;
-
-        let announced = encode(&results, &endpoints, is_draining).unwrap();
-
-        let check_result = "web=passing";
-        let endpoint_drain = "web=draining";
-        let host_drain = "chronik.host=draining";
-        assert_eq!(
-            announced,
-            [check_result, endpoint_drain, host_drain].join(",")
-        );
     }
 
     #[test]

@@ -1,15 +1,12 @@
 //! Runs the handlers of `--on`. Each has its own queue, and reads its events as lines of JSON on standard input.
 
-pub(super) mod dispatch;
-pub(super) mod queue;
-
 use std::{convert::Infallible, time::Duration};
 
 use chronik_core::{membership::ReservedTag, string_enum::StringEnum as _};
 use futures_util::future::join_all;
 use tokio::{process::Command, sync::watch, time::timeout};
 
-use self::queue::EventQueue;
+use super::queue::EventQueue;
 use crate::{
     api::notices,
     config::event_hook::AnyEventHook,
@@ -28,15 +25,15 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// One value of `--on`, with the events that wait for it. Clones share the queue.
 #[derive(Debug, Clone)]
-pub(super) struct Handler {
+pub(crate) struct Handler {
     /// Identifies the handler across restarts of the agent.
-    pub(super) id: String,
-    pub(super) hook: AnyEventHook,
+    pub(crate) id: String,
+    pub(crate) hook: AnyEventHook,
     queue: watch::Sender<EventQueue>,
 }
 
 impl Handler {
-    pub(super) fn all(hooks: &[AnyEventHook]) -> Vec<Self> {
+    pub(crate) fn all(hooks: &[AnyEventHook]) -> Vec<Self> {
         let mut handlers = Vec::new();
         for (position, hook) in hooks.iter().enumerate() {
             // The text lacks the command's arguments, so several handlers may have the same.
@@ -54,7 +51,7 @@ impl Handler {
     }
 
     /// Queues `event` if this handler takes it.
-    pub(super) fn offer(&self, event: &Event) {
+    pub(crate) fn offer(&self, event: &Event) {
         if self.hook.matches(event) {
             self.queue.send_modify(|queue| queue.push(event.clone()));
         }
@@ -154,7 +151,7 @@ impl Handler {
     }
 }
 
-pub(super) async fn run_hooks(handlers: Vec<Handler>, handle: Handle) -> Infallible {
+pub(crate) async fn run_hooks(handlers: Vec<Handler>, handle: Handle) -> Infallible {
     join_all(handlers.iter().map(|handler| handler.run(&handle))).await;
     std::future::pending().await
 }

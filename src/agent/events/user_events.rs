@@ -13,7 +13,7 @@ use chronik_core::{
 };
 use tokio::{sync::mpsc, time::sleep_until};
 
-use super::event_hooks::{Handler, queue::MAX_QUEUED};
+use super::{handler::Handler, queue::MAX_QUEUED};
 use crate::{
     handle::{
         Handle, Stopped,
@@ -38,7 +38,7 @@ const FETCH_TIME: Duration = Duration::from_secs(2);
 /// Room in the record for the agent's version, and for the ages of the events to grow.
 const RECORD_MARGIN: usize = 128;
 
-pub(super) struct UserEventTask {
+pub(crate) struct UserEventTask {
     handle: Handle,
     handlers: Vec<Handler>,
     state_dir: PathBuf,
@@ -51,7 +51,7 @@ pub(super) struct UserEventTask {
 
 impl UserEventTask {
     /// Loads the stored events. Call it before the event loop runs, so that this run's first record has them.
-    pub(super) fn open(state_dir: PathBuf, handlers: Vec<Handler>, handle: Handle) -> Self {
+    pub(crate) fn open(state_dir: PathBuf, handlers: Vec<Handler>, handle: Handle) -> Self {
         let (request_tx, requests) = mpsc::channel(MAX_QUEUED_REQUESTS);
         handle
             .channels
@@ -74,7 +74,7 @@ impl UserEventTask {
     }
 
     /// Runs until the agent stops.
-    pub(super) async fn run(mut self) {
+    pub(crate) async fn run(mut self) {
         let mut snapshots = self.handle.subscribe();
 
         loop {

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 use chronik_core::membership::{MemberStatus, Membership};
 
-use super::{Handler, queue::MAX_QUEUED};
+use super::{handler::Handler, queue::MAX_QUEUED};
 use crate::notice::{self, Event, EventKind, Subject};
 
 #[derive(Debug, Default)]

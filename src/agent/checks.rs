@@ -1,0 +1,4 @@
+//! Carries out the health checks that `core/view` decides on.
+
+mod http_request;
+pub(super) mod own_endpoints;

@@ -1,0 +1,102 @@
+//! Defines what DNS, the API and the handlers tell clients: the usable members, and whether those are all.
+
+use std::{net::IpAddr, ops::Deref, sync::Arc};
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::check_results;
+use crate::{
+    membership::{Member, ReservedTag, datacenter},
+    node::{Endpoints, NodeId, NodeName, Role, Tags},
+};
+
+/// Whether a member that is missing from the view is known to be absent.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Completeness {
+    /// The agent has started, and has yet to meet the members that it expects.
+    #[default]
+    Joining,
+    /// The agent has lost contact with the others, and has only the last known members.
+    CutOff,
+    Complete,
+}
+
+/// The members that clients can use. Published just before each snapshot, and replaced only if it changes.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct View {
+    pub completeness: Completeness,
+    /// The live members, and those whose services have outlived their agents, sorted by name.
+    pub members: Vec<UsableMember>,
+}
+
+impl View {
+    /// Returns false if no answer may say that something does not exist.
+    pub fn is_complete(&self) -> bool {
+        self.completeness == Completeness::Complete
+    }
+
+    /// Returns `None` while the agent joins, because a part of the list would make clients drop the rest.
+    pub fn members(&self) -> Option<&[UsableMember]> {
+        match self.completeness {
+            Completeness::Joining => None,
+            Completeness::CutOff | Completeness::Complete => Some(&self.members),
+        }
+    }
+}
+
+/// A member of any role, with the endpoints that work.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct UsableMember {
+    pub role: Role,
+    /// A drained member is in no list or group, but its own name still resolves.
+    pub is_draining: bool,
+    pub server: Arc<UsableServer>,
+}
+
+impl Deref for UsableMember {
+    type Target = UsableServer;
+
+    fn deref(&self) -> &UsableServer {
+        &self.server
+    }
+}
+
+/// A server that clients can use.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct UsableServer {
+    /// The name of the server's agent.
+    pub name: NodeName,
+    /// The node id of the server's agent.
+    pub id: NodeId,
+    /// The IP address that the server's agent advertises.
+    pub ip: IpAddr,
+    /// True for the leader.
+    pub leader: bool,
+    /// The server's addresses, as `HOST:PORT` by name, except for those whose `--endpoint-check` fails.
+    pub endpoints: Endpoints,
+    #[serde(skip)]
+    pub has_failing_check: bool,
+    /// The server's datacenter, if its agent announces one.
+    pub datacenter: Option<String>,
+    /// The agent's tags, except for the reserved ones.
+    pub tags: Tags,
+}
+
+impl UsableServer {
+    pub fn of(agent: &Member, leader: Option<NodeId>) -> Self {
+        let mut tags = agent.tags.clone();
+        tags.retain(|key, _| !ReservedTag::has_prefix(key));
+
+        Self {
+            name: agent.name.clone(),
+            id: agent.id,
+            ip: agent.addr.ip(),
+            leader: leader == Some(agent.id),
+            endpoints: check_results::usable_endpoints(agent),
+            has_failing_check: check_results::has_failing_check(agent),
+            datacenter: datacenter::of(&agent.tags).map(str::to_owned),
+            tags,
+        }
+    }
+}
