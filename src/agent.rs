@@ -93,6 +93,7 @@ use crate::{
     },
     retry_join::{ProviderPoller, SeedUpdate},
     servers::{Driver, Recovery},
+    services::own_checks::OwnChecks,
     snapshot::{AgentStartupInfo, Clock, Snapshot},
     storage::{
         api_token::Token,
@@ -498,7 +499,7 @@ impl Agent {
         let (api_stop_tx, mut api_stop_rx) = watch::channel(false);
         let mut tasks = JoinSet::new();
         let config = self.configuration.now().config.clone();
-        own_endpoints::check_once(&config.flags.member.endpoint_checks, &self.handle).await;
+        own_endpoints::check_once(&self.handle).await;
 
         // After `stop`, the leave waits until none of the operator's features needs the event loop any more.
         let stop = self.operator.delay_stop(stop, self.handle.clone(), &config);
@@ -553,10 +554,7 @@ impl Agent {
             tasks.spawn(dns.serve(self.handle.clone()).map(|never| match never {}));
         }
 
-        let checks = own_endpoints::run_checks(
-            config.flags.member.endpoint_checks.clone(),
-            self.handle.clone(),
-        );
+        let checks = own_endpoints::run_checks(self.handle.clone());
         tasks.spawn(checks.map(|never| match never {}));
 
         let cloud_tags = cloud_tags::store_changes(config.state_dir.clone(), &self.handle);
@@ -639,8 +637,8 @@ fn create_handle(
     let has_clients = config.flags.dns.is_some() || !config.flags.hooks().is_empty();
     handle.channels.has_clients.send_replace(has_clients);
 
-    let results = own_endpoints::initial_results(&config.flags.member.endpoint_checks);
-    handle.channels.endpoint_checks.send_replace(results);
+    let checks = OwnChecks::new(&config.flags.member.endpoint_checks);
+    handle.channels.endpoint_checks.send_replace(checks);
     handle
 }
 

@@ -218,8 +218,8 @@ pub(crate) struct LoopChannels {
     pub(crate) refused_epoch: watch::Sender<Option<chronik_core::node::Epoch>>,
     /// The seeds that have led to an agent with another address, as a load balancer does.
     pub(crate) alias_seeds: watch::Sender<BTreeSet<SocketAddr>>,
-    /// The results of `--endpoint-check`, which the event loop announces.
-    pub(crate) endpoint_checks: watch::Sender<chronik_core::view::check_results::CheckResults>,
+    /// The checks of `--endpoint-check` and their results, which the event loop announces.
+    pub(crate) endpoint_checks: watch::Sender<crate::services::own_checks::OwnChecks>,
     /// True while this host is drained, which the event loop announces.
     pub(crate) is_draining: watch::Sender<bool>,
     /// This host's zone, region and tags from `copy_tags`, which the event loop announces.

@@ -1,5 +1,7 @@
 //! Describes the members' services for the configuration, the API and the status. `core/view` decides which are usable.
 
+pub(crate) mod check_announcement;
 pub(crate) mod check_definition;
 pub(crate) mod check_summary;
+pub(crate) mod own_checks;
 pub(crate) mod server_list;

@@ -134,8 +134,13 @@ impl Publisher {
         self.publish_join_results(machine.gossip());
 
         let detach = *self.channels.detach.borrow();
+        let (results, announced) = {
+            let own_checks = self.channels.endpoint_checks.borrow();
+            (own_checks.results(), own_checks.announced())
+        };
+        let check_specs = chronik_core::view::announced_check::encode(&announced);
         let checks = check_results::encode(
-            &self.channels.endpoint_checks.borrow(),
+            &results,
             &machine.gossip().own_metadata().endpoints,
             *self.channels.is_draining.borrow(),
         );
@@ -144,6 +149,7 @@ impl Publisher {
             (ReservedTag::Events, events.as_deref()),
             (ReservedTag::Detach, detach),
             (ReservedTag::Checks, checks.as_deref()),
+            (ReservedTag::CheckSpecs, check_specs.as_deref()),
         ];
         machine.set_tags(tags, now);
         machine.set_cloud_tags(&self.channels.cloud_tags.borrow(), now);

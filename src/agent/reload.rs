@@ -6,7 +6,7 @@ use std::sync::Arc;
 use chronik_core::membership::Metadata;
 use tokio::sync::{mpsc, watch};
 
-use super::{core_settings, error::AgentError, next_start, persistent_tags};
+use super::{checks::own_endpoints, core_settings, error::AgentError, next_start, persistent_tags};
 use crate::{
     config::{Change, Config, DEFAULT_GOSSIP_PORT, sources::Sources},
     handle::{
@@ -122,7 +122,10 @@ impl ConfigReloader {
         // Announcing the new endpoints and tags is the last step that can fail. It comes before any change in memory, so
         // that a failure leaves the old configuration fully in place.
         let metadata = core_settings::metadata(&config, handle.snapshot().about.advertised);
-        if let Err(error) = announce(metadata, handle).await {
+        let checks = &config.flags.member.endpoint_checks;
+        let announcement = announce(metadata.clone(), handle);
+        let reload = own_endpoints::reload(checks, &metadata.endpoints, announcement, handle);
+        if let Err(error) = reload.await {
             persistent_tags::save(&config, &sources, &self.sources).await?;
             return Err(error);
         }

@@ -88,6 +88,11 @@ fn merge_reloadable(current: &ParsedFlags, next: &ParsedFlags) -> ParsedFlags {
     if current.server.is_none() && next.server.is_none() {
         merged.endpoints.clone_from(&next.endpoints);
     }
+    // The checks were written for the new endpoints, and so wait for a restart if those do.
+    if merged.endpoints == next.endpoints {
+        let checks = &next.member.endpoint_checks;
+        merged.member.endpoint_checks.clone_from(checks);
+    }
     merged
 }
 
@@ -172,6 +177,22 @@ mod tests {
         let (reloaded, _) = before.follow(&other_server).unwrap();
         assert_eq!(reloaded.voters.unwrap().get(), 3);
         assert_eq!(reloaded.replace_failed.to_string(), "never");
+    }
+
+    #[test]
+    fn checks_wait_for_a_restart_only_if_the_endpoints_do() {
+        let etcd = ("server", "etcd");
+        let before = config(&[etcd]);
+        let waits = |flags: &[(&str, &str)]| -> Vec<bool> {
+            let (_, changes) = before.follow(&config(flags)).unwrap();
+            changes.iter().map(|change| change.waits).collect()
+        };
+
+        assert_eq!(waits(&[etcd, ("endpoint-check", "client=tcp")]), [false]);
+        assert_eq!(
+            waits(&[etcd, ("endpoint", "web=:80"), ("endpoint-check", "web=tcp")]),
+            [true, true]
+        );
     }
 
     #[test]

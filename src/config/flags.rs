@@ -141,8 +141,9 @@ pub const FLAGS: &[Flag] = &[
     Flag {
         name: "endpoint-check",
         arity: FlagArity::Pairs("NAME=tcp|http[s]:/PATH", Comma),
-        help: "Check that endpoint every two seconds, and leave it out of DNS answers while it fails. An HTTPS check \
-               verifies the certificate only with a CA, as in `web=https:/ ca_file=FILE server_name=NAME`. Repeatable",
+        help: "Check that endpoint every two seconds, and leave it out of DNS answers while it fails. Options follow \
+               after spaces: port=PORT, timeout=DURATION, server_name=NAME, announce=true|false, and ca_file=FILE, \
+               without which HTTPS verifies no certificate. Repeatable",
         default: None,
         set: |flags, given| given.store_many(&mut flags.member.endpoint_checks, str::parse),
         show: |flags| to_strings(&flags.member.endpoint_checks),

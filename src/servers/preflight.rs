@@ -6,7 +6,7 @@ use std::path::Path;
 use super::client::tls::connector;
 use super::{admin_credential, client::tls::TlsFiles, error::Fault, server_flag::ServerFlag};
 #[cfg(feature = "tls")]
-use crate::check_results::{CheckMethod, EndpointCheck};
+use crate::services::check_definition::EndpointCheck;
 
 /// Opens and parses each configured file. Returns one message for each unusable file, beginning with its flag.
 pub(crate) fn check_files(server: Option<&ServerFlag>, files: &TlsFiles) -> Vec<String> {
@@ -46,8 +46,8 @@ pub(crate) fn check_files(server: Option<&ServerFlag>, files: &TlsFiles) -> Vec<
 pub(crate) fn check_endpoint_cas(checks: &[EndpointCheck]) -> Vec<String> {
     let mut problems = Vec::new();
     for check in checks {
-        if let CheckMethod::Https { tls, .. } = &check.method
-            && let Some(ca) = &tls.ca_file
+        if let Some(http) = &check.http
+            && let Some(ca) = &http.ca_file
             && let Err(problem) = connector::check_ca(ca)
         {
             problems.push(format!(

@@ -1,10 +1,20 @@
 //! Parses `--endpoint-check`.
 
-use std::{fmt, path::PathBuf, str::FromStr};
+use std::{
+    collections::BTreeSet, fmt, num::NonZeroU16, path::PathBuf, str::FromStr, time::Duration,
+};
 
-use chronik_core::node::{EndpointName, check_endpoint};
+use chronik_core::{
+    node::{EndpointName, check_endpoint},
+    view::{
+        announced_check::MAX_PATH_LEN,
+        own_check::{DEFAULT_TIMEOUT, MAX_TIMEOUT},
+    },
+};
 use chronik_providers::expand_path;
 
+/// Below this, the delays of a busy host would fail the check of a working service.
+const MIN_TIMEOUT: Duration = Duration::from_millis(100);
 const SHAPE: &str =
     "is not NAME=tcp, NAME=http:/PATH or NAME=https:/PATH, such as kafka=tcp or api=http:/health";
 
@@ -12,84 +22,144 @@ const SHAPE: &str =
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct EndpointCheck {
     pub(crate) endpoint: EndpointName,
-    pub(crate) method: CheckMethod,
+    /// `None` for a check that only opens a connection.
+    pub(crate) http: Option<CheckRequest>,
+    /// The port to check, if it is not that of the endpoint.
+    pub(crate) port: Option<NonZeroU16>,
+    pub(crate) timeout: Duration,
+    pub(crate) disclosure: Disclosure,
 }
 
+/// The request of an HTTP or HTTPS check.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum CheckMethod {
-    /// Only opens a connection.
-    Tcp,
-    Http {
-        path: String,
-    },
-    Https {
-        path: String,
-        tls: CheckTls,
-    },
-}
-
-/// The options of an HTTPS check.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct CheckTls {
-    /// The trusted certificates. Without them, any certificate is accepted, as by a Kubernetes probe.
-    pub(crate) ca_file: Option<PathBuf>,
+pub(crate) struct CheckRequest {
+    pub(crate) uses_tls: bool,
+    pub(crate) path: String,
     /// The name to request and verify instead of the endpoint's host.
     pub(crate) server_name: Option<String>,
+    /// The trusted certificates. Without them, any certificate is accepted, as by a Kubernetes probe.
+    pub(crate) ca_file: Option<PathBuf>,
+}
+
+/// How much the other members learn about a check, as set by the option `announce`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Disclosure {
+    Nothing,
+    /// The path is withheld unless it plainly has no secret.
+    CommonPath,
+    AnyPath,
 }
 
 impl FromStr for EndpointCheck {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (name, method) = text.split_once('=').ok_or(SHAPE)?;
-        let endpoint = name.parse().map_err(|error| format!("{SHAPE}: {error}"))?;
-
-        let method = if method == "tcp" {
-            CheckMethod::Tcp
-        } else if let Some(rest) = method.strip_prefix("https") {
-            parse_https(rest)?
-        } else {
-            let path = parse_path(method.strip_prefix("http").ok_or(SHAPE)?)?;
-            CheckMethod::Http { path }
+        let (name, definition) = text.split_once('=').ok_or(SHAPE)?;
+        let mut words = definition.split_whitespace();
+        let mut check = Self {
+            endpoint: name.parse().map_err(|error| format!("{SHAPE}: {error}"))?,
+            http: parse_method(words.next().ok_or(SHAPE)?)?,
+            port: None,
+            timeout: DEFAULT_TIMEOUT,
+            disclosure: Disclosure::CommonPath,
         };
-        Ok(Self { endpoint, method })
+
+        let mut given = BTreeSet::new();
+        for option in words {
+            let (key, value) = option.split_once('=').unwrap_or((option, ""));
+            if !given.insert(key) {
+                return Err(format!("has the option `{key}` twice: give it once"));
+            }
+            check
+                .set_option(key, value)
+                .map_err(|fix| format!("has the invalid option `{option}`: {fix}"))?;
+        }
+        Ok(check)
     }
 }
 
-/// Parses what follows `https`: the path, and options that are separated by spaces.
-fn parse_https(text: &str) -> Result<CheckMethod, String> {
-    if cfg!(not(feature = "tls")) {
+impl EndpointCheck {
+    /// Applies one option, or returns how to correct it.
+    fn set_option(&mut self, key: &str, value: &str) -> Result<(), String> {
+        match key {
+            "port" => {
+                let port = value.parse().map_err(|_| "write a port from 1 to 65535")?;
+                self.port = Some(port);
+            }
+            "timeout" => self.timeout = parse_timeout(value)?,
+            "announce" => self.disclosure = parse_disclosure(value, self.http.as_ref())?,
+            "server_name" => {
+                let http = self
+                    .http
+                    .as_mut()
+                    .ok_or("it needs an http or https check")?;
+                check_endpoint(&format!("{value}:443"))
+                    .map_err(|_| "write a name without a port, such as www.example.com")?;
+                http.server_name = Some(value.to_owned());
+            }
+            "ca_file" => {
+                let https = self.http.as_mut().filter(|http| http.uses_tls);
+                let https = https.ok_or("it needs an https check")?;
+                if value.is_empty() {
+                    return Err("write ca_file=FILE".to_owned());
+                }
+                https.ca_file = Some(expand_path(value)?);
+            }
+            _ => {
+                let fix = "the options are port=PORT, timeout=DURATION, server_name=NAME, \
+                           ca_file=FILE and announce=true|false; in a path, write a space as %20";
+                return Err(fix.to_owned());
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Parses the scheme and the path. A TCP check has no request.
+fn parse_method(text: &str) -> Result<Option<CheckRequest>, String> {
+    if text == "tcp" {
+        return Ok(None);
+    }
+
+    let uses_tls = text.starts_with("https");
+    if uses_tls && cfg!(not(feature = "tls")) {
         let problem =
             "needs TLS, which this build lacks: use a build with the feature `tls`, or NAME=tcp";
         return Err(problem.to_owned());
     }
 
-    let (path, options) = text.split_once(' ').unwrap_or((text, ""));
-    let path = parse_path(path)?;
+    let path = text.strip_prefix(scheme(uses_tls)).ok_or(SHAPE)?;
+    Ok(Some(CheckRequest {
+        uses_tls,
+        path: parse_path(path)?,
+        server_name: None,
+        ca_file: None,
+    }))
+}
 
-    let mut tls = CheckTls::default();
-    for option in options.split_whitespace() {
-        match option.split_once('=') {
-            Some(("ca_file", file)) if tls.ca_file.is_none() && !file.is_empty() => {
-                tls.ca_file = Some(expand_path(file)?);
-            }
-            Some(("server_name", name)) if tls.server_name.is_none() => {
-                if check_endpoint(&format!("{name}:443")).is_err() {
-                    return Err(format!(
-                        "has the invalid server name `{name}`: write one such as www.example.com"
-                    ));
-                }
-                tls.server_name = Some(name.to_owned());
-            }
-            Some(_) | None => {
-                return Err(format!(
-                    "has the invalid option `{option}`: the path may be followed by ca_file=FILE \
-                     and server_name=NAME, each once and without spaces"
-                ));
-            }
-        }
+fn scheme(uses_tls: bool) -> &'static str {
+    if uses_tls { "https" } else { "http" }
+}
+
+fn parse_timeout(text: &str) -> Result<Duration, String> {
+    humantime::parse_duration(text)
+        .ok()
+        .filter(|timeout| (MIN_TIMEOUT..=MAX_TIMEOUT).contains(timeout))
+        .ok_or_else(|| {
+            format!("write a duration from {MIN_TIMEOUT:?} to {MAX_TIMEOUT:?}, such as 5s")
+        })
+}
+
+fn parse_disclosure(text: &str, http: Option<&CheckRequest>) -> Result<Disclosure, String> {
+    let fits = http.is_none_or(|http| http.path.is_ascii() && http.path.len() <= MAX_PATH_LEN);
+    match text {
+        "false" => Ok(Disclosure::Nothing),
+        "true" if fits => Ok(Disclosure::AnyPath),
+        "true" => Err(format!(
+            "it needs a path of at most {MAX_PATH_LEN} ASCII characters"
+        )),
+        _ => Err("write announce=true or announce=false".to_owned()),
     }
-    Ok(CheckMethod::Https { path, tls })
 }
 
 /// Parses the optional `:/PATH` after a scheme.
@@ -102,7 +172,7 @@ fn parse_path(text: &str) -> Result<String, String> {
     // This also rejects a full URL: `http://HOST/PATH` leaves `//HOST/PATH` here.
     if !path.starts_with('/') || path.starts_with("//") {
         return Err(format!(
-            "{SHAPE}; the host and port are those of the endpoint"
+            "{SHAPE}; the host is that of the endpoint, and the option port=PORT sets another port"
         ));
     }
     if path.parse::<hyper::Uri>().is_err() {
@@ -115,19 +185,28 @@ fn parse_path(text: &str) -> Result<String, String> {
 impl fmt::Display for EndpointCheck {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let endpoint = &self.endpoint;
-        match &self.method {
-            CheckMethod::Tcp => write!(f, "{endpoint}=tcp"),
-            CheckMethod::Http { path } => write!(f, "{endpoint}=http:{path}"),
-            CheckMethod::Https { path, tls } => {
-                write!(f, "{endpoint}=https:{path}")?;
-                if let Some(file) = &tls.ca_file {
-                    write!(f, " ca_file={}", file.display())?;
-                }
-                if let Some(name) = &tls.server_name {
-                    write!(f, " server_name={name}")?;
-                }
-                Ok(())
+        if let Some(http) = &self.http {
+            write!(f, "{endpoint}={}:{}", scheme(http.uses_tls), http.path)?;
+            if let Some(file) = &http.ca_file {
+                write!(f, " ca_file={}", file.display())?;
             }
+            if let Some(name) = &http.server_name {
+                write!(f, " server_name={name}")?;
+            }
+        } else {
+            write!(f, "{endpoint}=tcp")?;
+        }
+
+        if let Some(port) = self.port {
+            write!(f, " port={port}")?;
+        }
+        if self.timeout != DEFAULT_TIMEOUT {
+            write!(f, " timeout={:?}", self.timeout)?;
+        }
+        match self.disclosure {
+            Disclosure::Nothing => f.write_str(" announce=false"),
+            Disclosure::CommonPath => Ok(()),
+            Disclosure::AnyPath => f.write_str(" announce=true"),
         }
     }
 }
@@ -153,7 +232,16 @@ mod tests {
     fn accepts_only_well_formed_tcp_http_and_https_checks() {
         for (text, shown) in [
             ("a=tcp", "a=tcp"),
+            (
+                "a=tcp  timeout=1500ms port=81",
+                "a=tcp port=81 timeout=1.5s",
+            ),
+            ("a=tcp timeout=1.5s", "a=tcp timeout=1.5s"),
             ("a=http", "a=http:/"),
+            (
+                "a=http announce=false server_name=web",
+                "a=http:/ server_name=web announce=false",
+            ),
             ("a=http:/x?y=1,2", "a=http:/x?y=1,2"),
             #[cfg(feature = "tls")]
             (
@@ -179,6 +267,17 @@ mod tests {
             ("a=https:/x server_name=web:443", "a port in the name"),
             ("a=http:/x ca_file=/a", "a TLS option without TLS"),
             ("a=http://host/x", "a URL instead of a path"),
+            ("a=tcp server_name=web", "an HTTP option without HTTP"),
+            ("a=tcp port=0", "no valid port"),
+            ("a=tcp timeout=5", "no unit"),
+            ("a=tcp timeout=0s", "too short a timeout"),
+            ("a=tcp timeout=31s", "too long a timeout"),
+            ("a=http announce", "no value"),
+            ("a=http:/é announce=true", "a path that peers would reject"),
+            (
+                &format!("a=http:/{} announce=true", "x".repeat(MAX_PATH_LEN)),
+                "too long a path",
+            ),
             ("a=http:x", "a relative path"),
             ("a=http:/x y", "a space in the path"),
             ("a=http:/\r\nX", "a line break in the path"),

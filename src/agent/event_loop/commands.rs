@@ -216,6 +216,10 @@ impl EventLoop {
                 tags,
                 reply,
             } => {
+                // No version of the record may have a new endpoint without the failure of its check.
+                if self.leaving.deadline.is_none() {
+                    self.publisher.apply_results(&mut self.machine, now);
+                }
                 let announced = self.machine.announce(endpoints, tags, now);
                 self.replies.reply_after_iteration(reply, announced);
             }

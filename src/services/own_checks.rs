@@ -1,0 +1,147 @@
+//! Holds this agent's endpoint checks and their results, and carries them over a reload.
+
+use std::sync::Arc;
+
+use chronik_core::view::{
+    announced_check::AnnouncedChecks,
+    check_results::{CheckResults, CheckState},
+};
+
+use super::{check_announcement, check_definition::EndpointCheck};
+
+/// The checks in effect. A reload calls `stage`, announces its endpoints, and then calls `commit` or `abort`.
+#[derive(Debug, Default)]
+pub(crate) struct OwnChecks {
+    /// A check is identified by its allocation, so that a late result of a replaced one does not count.
+    checks: Vec<Arc<EndpointCheck>>,
+    results: CheckResults,
+    /// The first results at the addresses that a reload is about to announce.
+    staged: CheckResults,
+}
+
+impl OwnChecks {
+    /// No endpoint is offered to clients until it has passed.
+    pub(crate) fn new(checks: &[EndpointCheck]) -> Self {
+        let results = checks
+            .iter()
+            .map(|check| (check.endpoint.clone(), CheckState::Failing));
+        Self {
+            checks: checks.iter().cloned().map(Arc::new).collect(),
+            results: results.collect(),
+            staged: CheckResults::new(),
+        }
+    }
+
+    pub(crate) fn checks(&self) -> &[Arc<EndpointCheck>] {
+        &self.checks
+    }
+
+    pub(crate) fn contains(&self, check: &Arc<EndpointCheck>) -> bool {
+        self.checks.iter().any(|own| Arc::ptr_eq(own, check))
+    }
+
+    /// Returns the results to announce. During a reload, an endpoint fails if it does at its old or its new address.
+    pub(crate) fn results(&self) -> CheckResults {
+        let mut results = self.results.clone();
+        for (endpoint, state) in &self.staged {
+            if *state == CheckState::Failing {
+                results.insert(endpoint.clone(), *state);
+            }
+        }
+        results
+    }
+
+    pub(crate) fn announced(&self) -> AnnouncedChecks {
+        self.checks
+            .iter()
+            .filter_map(|check| Some((check.endpoint.clone(), check_announcement::of(check)?)))
+            .collect()
+    }
+
+    /// Stores a result, and returns true if it is a change.
+    pub(crate) fn record(&mut self, check: &Arc<EndpointCheck>, state: CheckState) -> bool {
+        if !self.contains(check) {
+            return false;
+        }
+        self.results.insert(check.endpoint.clone(), state) != Some(state)
+    }
+
+    pub(crate) fn stage(&mut self, at_new_addresses: CheckResults) {
+        self.staged = at_new_addresses;
+    }
+
+    pub(crate) fn abort(&mut self) {
+        self.staged.clear();
+    }
+
+    /// Replaces the checks. An endpoint at an unchanged address keeps its result, or lack of one, until its check decides.
+    pub(crate) fn commit(&mut self, checks: &[EndpointCheck]) {
+        let mut reusable = std::mem::take(&mut self.checks);
+        reusable.retain(|old| !self.staged.contains_key(&old.endpoint));
+        for check in checks {
+            let unchanged = reusable.iter().find(|old| old.as_ref() == check).cloned();
+            self.checks
+                .push(unchanged.unwrap_or_else(|| Arc::new(check.clone())));
+        }
+
+        self.results.append(&mut self.staged);
+        self.results
+            .retain(|endpoint, _| checks.iter().any(|check| check.endpoint == *endpoint));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use CheckState::{Failing, Passing};
+
+    use super::*;
+
+    #[test]
+    fn reload_keeps_the_result_until_the_check_is_removed() {
+        let (mut own, check) = passing_web();
+
+        own.commit(&["web=tcp".parse().unwrap()]);
+        assert!(own.contains(&check));
+
+        own.commit(&["web=http".parse().unwrap()]);
+        own.record(&check, Failing);
+        assert_eq!(own.results(), web(Passing));
+
+        own.commit(&[]);
+        assert_eq!(own.results(), CheckResults::new());
+    }
+
+    #[test]
+    fn success_at_the_old_address_does_not_count_for_the_new_one() {
+        let (mut own, check) = passing_web();
+
+        own.stage(web(Failing));
+        own.record(&check, Passing);
+        assert_eq!(own.results(), web(Failing));
+
+        own.commit(&["web=tcp".parse().unwrap()]);
+        own.record(&check, Passing);
+        assert_eq!(own.results(), web(Failing));
+    }
+
+    #[test]
+    fn refused_reload_leaves_no_result() {
+        let (mut own, _) = passing_web();
+
+        own.stage(web(Failing));
+        own.abort();
+
+        assert_eq!(own.results(), web(Passing));
+    }
+
+    fn passing_web() -> (OwnChecks, Arc<EndpointCheck>) {
+        let mut own = OwnChecks::new(&["web=tcp".parse().unwrap()]);
+        let check = own.checks()[0].clone();
+        own.record(&check, Passing);
+        (own, check)
+    }
+
+    fn web(state: CheckState) -> CheckResults {
+        [("web".parse().unwrap(), state)].into()
+    }
+}
