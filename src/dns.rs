@@ -6,6 +6,7 @@ mod group;
 mod record;
 mod request;
 mod response;
+mod service;
 mod source;
 mod target;
 #[cfg(test)]

@@ -32,6 +32,8 @@ mod status;
 mod subprocess;
 mod zookeeper;
 
+#[cfg(feature = "dns")]
+pub(crate) use self::endpoint_role::{is_in_server_set, is_server_endpoint};
 #[cfg(all(feature = "tls", feature = "backup"))]
 pub(crate) use self::etcd::{
     plain_settings::PlainSettings, unused_data::is_unused as is_unused_etcd,

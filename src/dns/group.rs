@@ -10,6 +10,7 @@ use chronik_core::node::Endpoints;
 
 use super::{
     record::{Record, labels_below, normalize_name},
+    service::Service,
     target,
 };
 
@@ -18,6 +19,8 @@ use super::{
 pub(super) struct Group {
     addresses: BTreeSet<IpAddr>,
     endpoints: Vec<Arc<Endpoints>>,
+    /// The `HOST:PORT` of each SRV record of the group's own name. Only a service has any.
+    own_endpoints: Vec<String>,
     /// The records by the labels before the group's name: none, or `_SERVICE._tcp.`.
     records: OnceLock<BTreeMap<String, Vec<Record>>>,
 }
@@ -29,6 +32,13 @@ impl Group {
 
     pub(super) fn add_endpoints(&mut self, endpoints: &Arc<Endpoints>) {
         self.endpoints.push(Arc::clone(endpoints));
+    }
+
+    pub(super) fn add_service(&mut self, service: &Service) {
+        for instance in &service.instances {
+            self.addresses.insert(instance.ip);
+            self.own_endpoints.push(instance.endpoint.clone());
+        }
     }
 
     /// Returns the records of the name that has `prefix` before the group's, or `None` if there is no such name.
@@ -53,12 +63,21 @@ impl Group {
                 by_prefix.entry(prefix).or_default().push(record);
             }
         }
+
+        let own = self
+            .own_endpoints
+            .iter()
+            .filter_map(|endpoint| target::service_record(endpoint, origin));
+        by_prefix.insert(String::new(), own.collect());
         for records in by_prefix.values_mut() {
             remove_duplicates(records);
         }
 
         let addresses = self.addresses.iter().copied().map(Record::address);
-        by_prefix.insert(String::new(), addresses.collect());
+        by_prefix
+            .entry(String::new())
+            .or_default()
+            .extend(addresses);
         by_prefix
     }
 }

@@ -13,6 +13,8 @@ pub(super) const OPCODE_BITS: u16 = 0x7800;
 /// The bits that mark two bytes of a name as a pointer to an earlier one.
 pub(super) const POINTER_BITS: u16 = 0xc000;
 pub(super) const CLASS_IN: u16 = 1;
+/// Java's JNDI asks for this class unless it is given record types.
+pub(super) const CLASS_ANY: u16 = 255;
 
 /// As much of a query as could be parsed.
 #[derive(Debug)]

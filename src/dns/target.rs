@@ -12,9 +12,7 @@ pub(super) fn service_record(endpoint: &str, origin: &str) -> Option<Record> {
     let (host, port) = endpoint.rsplit_once(':')?;
     let port = port.parse().ok()?;
 
-    // An IPv6 address has brackets, and may have a scope after `%`.
-    let bare_host = host.trim_matches(['[', ']']).split('%').next()?;
-    let Ok(ip) = bare_host.parse::<IpAddr>() else {
+    let Some(ip) = ip_of_host(host) else {
         return Some(Record::service(&encode_name(host)?, port));
     };
 
@@ -24,6 +22,12 @@ pub(super) fn service_record(endpoint: &str, origin: &str) -> Option<Record> {
     };
     let name = encode_name(&format!("{label}.{PARENT}{origin}"))?;
     Some(Record::service(&name, port).with_target(name, ip))
+}
+
+/// Parses an endpoint's host, unless it is a name. An IPv6 address has brackets, and may have a scope after `%`.
+pub(super) fn ip_of_host(host: &str) -> Option<IpAddr> {
+    let bare_host = host.trim_matches(['[', ']']).split('%').next()?;
+    bare_host.parse().ok()
 }
 
 /// Returns the address that a name below the zone's origin spells out.

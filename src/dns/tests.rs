@@ -12,7 +12,7 @@ use chronik_core::{
 use hickory_proto::{
     op::{Edns, Message, MessageType, OpCode, Query, ResponseCode},
     rr::{
-        Name, RData,
+        DNSClass, Name, RData,
         RecordType::{self, A, AAAA, SRV},
     },
 };
@@ -163,11 +163,15 @@ fn absence_is_reported_only_from_a_complete_view() {
         ("members.", A, [NoError, NoError, ServFail]),
         ("members.", AAAA, [NoError, NoError, ServFail]),
         ("_web._tcp.", SRV, [NoError, NoError, ServFail]),
+        ("web.service.", A, [NoError, NoError, ServFail]),
+        ("web.service.", AAAA, [NoError, NoError, ServFail]),
         // These names have no records, but there are names below them.
+        ("service.", A, [NoError, ServFail, ServFail]),
         ("tag.", A, [NoError, ServFail, ServFail]),
         ("internal._tcp.members.", A, [NoError, ServFail, ServFail]),
         // These names do not exist.
         ("tcp.members.", A, [NXDomain, ServFail, ServFail]),
+        ("db.service.", A, [NXDomain, ServFail, ServFail]),
         ("web-2.node.", A, [NXDomain, ServFail, ServFail]),
         ("10-0-0.ip.", A, [NXDomain, ServFail, ServFail]),
         // No leader is known.
@@ -194,10 +198,100 @@ fn draining_member_keeps_only_its_own_name() {
     view.members[0].is_draining = true;
     let zone = zone_of(&view);
 
-    for (name, expected) in [("members.", "10.0.0.2"), ("web-1.node.", "10.0.0.1")] {
+    for (name, expected) in [
+        ("members.", "10.0.0.2"),
+        ("web.service.", "10.0.0.2"),
+        ("web-1.node.", "10.0.0.1"),
+    ] {
         let response = ask(&zone, &query(name, A, NO_EDNS), LOOPBACK_UDP);
 
         assert_eq!(answers(&response), [expected.to_owned()].into(), "{name}");
+    }
+}
+
+#[test]
+fn service_has_exactly_the_hosts_at_which_its_endpoint_works() {
+    let mut view = view_with_endpoints(&["web=10.0.0.1:80", "metrics=10.0.0.2:9100"]);
+    std::sync::Arc::make_mut(&mut view.members[0].server).has_failing_check = true;
+    let zone = zone_of(&view);
+
+    for name in ["WEB.service.", "_web._tcp.service."] {
+        assert_eq!(look_up(&zone, name, A), ["10.0.0.1"]);
+        assert_eq!(
+            look_up(&zone, name, SRV),
+            ["0 1 80 10-0-0-1.ip.chronik.internal."]
+        );
+    }
+}
+
+#[test]
+fn service_has_the_members_address_unless_the_endpoint_has_a_usable_one() {
+    for (host, kind, address, target) in [
+        ("10.9.9.9", A, "10.9.9.9", "10-9-9-9.ip."),
+        ("[fd00::7]", AAAA, "fd00::7", "7.ip."),
+        ("www.example.com", A, "10.0.0.1", "www.example.com."),
+        ("0.0.0.0", A, "10.0.0.1", "10-0-0-1.ip."),
+        ("[::1]", A, "10.0.0.1", "10-0-0-1.ip."),
+        ("localhost", A, "10.0.0.1", "10-0-0-1.ip."),
+    ] {
+        let zone = zone_of(&view_with_endpoints(&[&format!("web={host}:80")]));
+
+        assert_eq!(look_up(&zone, "web.service.", kind), [address], "{host}");
+        assert!(
+            look_up(&zone, "web.service.", SRV)[0].contains(target),
+            "{host}"
+        );
+    }
+}
+
+#[test]
+fn own_endpoints_of_a_server_follow_the_list_of_servers() {
+    let voter = "client=voter:2379 peer=voter:2380 metrics=voter:9100";
+    let spare = "client=spare:2379 peer=spare:2380 metrics=spare:9100";
+    let view = view_with_endpoints(&[voter, spare, "redis=cache:6379"]);
+    let list = ServerList {
+        servers: vec![view.members[0].server.clone()],
+        leader: None,
+        stale: false,
+    };
+
+    let [known, unknown] = [Some(&list), None].map(|servers| {
+        let contents = Contents {
+            view: &view,
+            servers,
+            serial: 1,
+        };
+        Zone::new(ORIGIN, ipv4(1), &contents)
+    });
+
+    assert_eq!(look_up(&known, "client.service.", A), ["10.0.0.1"]);
+    let response = ask(
+        &unknown,
+        &query("client.service.", A, NO_EDNS),
+        LOOPBACK_UDP,
+    );
+    assert_eq!(response.metadata.response_code, ResponseCode::ServFail);
+    for zone in [known, unknown] {
+        assert_eq!(
+            look_up(&zone, "metrics.service.", A),
+            ["10.0.0.1", "10.0.0.2"]
+        );
+        assert_eq!(look_up(&zone, "redis.service.", A), ["10.0.0.3"]);
+    }
+}
+
+#[test]
+fn class_any_is_answered_like_the_internet_class() {
+    let zone = zone_with_members(1, ipv4);
+    for (class, count) in [(DNSClass::IN, 2), (DNSClass::ANY, 2), (DNSClass::CH, 0)] {
+        let mut request = query("web.service.", RecordType::ANY, NO_EDNS);
+        request.queries[0].set_query_class(class);
+
+        assert_eq!(
+            ask(&zone, &request, LOOPBACK_UDP).answers.len(),
+            count,
+            "{class}"
+        );
     }
 }
 
@@ -267,7 +361,24 @@ fn view(count: u16, ip: fn(u16) -> IpAddr) -> View {
     View {
         completeness: Completeness::Complete,
         members: (1..=count).map(member).collect(),
+        ..View::default()
     }
+}
+
+/// Returns a view with a member for each list of `NAME=HOST:PORT`.
+fn view_with_endpoints(lists: &[&str]) -> View {
+    let mut view = view(lists.len().try_into().unwrap(), ipv4);
+    for (member, list) in view.members.iter_mut().zip(lists) {
+        let pairs = list.split(' ').filter_map(|pair| pair.split_once('='));
+        let endpoints = pairs.map(|(name, address)| (name.parse().unwrap(), address.to_owned()));
+        std::sync::Arc::make_mut(&mut member.server).endpoints = endpoints.collect();
+    }
+    view
+}
+
+fn look_up(zone: &Zone, name: &str, kind: RecordType) -> Vec<String> {
+    let response = ask(zone, &query(name, kind, NO_EDNS), LOOPBACK_UDP);
+    answers(&response).into_iter().collect()
 }
 
 fn zone_of(view: &View) -> Zone {

@@ -1,15 +1,20 @@
 //! Indexes the usable members and servers by name, and answers queries from that. `docs/how-to/clients.md` lists the names.
 
-use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+    sync::Arc,
+};
 
 use chronik_core::view::{UsableMember, UsableServer, View};
 use hickory_proto::{op::ResponseCode, rr::RecordType};
 
 use super::{
     group::Group,
-    record::{NamedRecord, Record, encode_name, labels_below},
-    request::{CLASS_IN, Question, Request},
+    record::{NamedRecord, Record, encode_name, labels_below, normalize_name},
+    request::{CLASS_ANY, CLASS_IN, Question, Request},
     response::{Response, Transport},
+    service::{self, Service},
     target,
 };
 use crate::services::server_list::ServerList;
@@ -28,6 +33,8 @@ pub(super) struct Zone {
     origin: String,
     /// The groups by the labels before the origin.
     groups: BTreeMap<String, Group>,
+    /// The names of the services that depend on the list of servers, while that is not known.
+    unknown_services: BTreeSet<String>,
     soa: NamedRecord,
     /// This agent, which is the only name server that it lists.
     name_server: Record,
@@ -45,6 +52,7 @@ impl Zone {
         let mut zone = Self {
             origin: origin.to_owned(),
             groups: BTreeMap::new(),
+            unknown_services: BTreeSet::new(),
             soa: NamedRecord {
                 name: encode(origin),
                 record: Record::start_of_authority(&own_name, contents.serial),
@@ -57,8 +65,12 @@ impl Zone {
         };
 
         zone.group("ns.").add_address(own_ip);
-        for member in contents.view.members().unwrap_or_default() {
+        let members = contents.view.members().unwrap_or_default();
+        for member in members {
             zone.add_member(member);
+        }
+        for (endpoint, service) in service::by_name(members, contents.servers) {
+            zone.add_service(endpoint.as_str(), &service);
         }
         for server in contents.servers.iter().flat_map(|list| &list.servers) {
             zone.add_host(server, &[""]);
@@ -102,6 +114,19 @@ impl Zone {
         }
     }
 
+    fn add_service(&mut self, endpoint: &str, service: &Service) {
+        for name in [
+            format!("{endpoint}.service"),
+            format!("_{endpoint}._tcp.service"),
+        ] {
+            let name = normalize_name(&name);
+            self.group(&name).add_service(service);
+            if service.is_partial {
+                self.unknown_services.insert(name);
+            }
+        }
+    }
+
     fn add_host(&mut self, host: &UsableServer, names: &[impl AsRef<str>]) {
         let endpoints = Arc::new(host.endpoints.clone());
         for name in names {
@@ -134,7 +159,7 @@ impl Zone {
             return ResponseCode::Refused;
         };
         let is_transfer = matches!(question.kind, RecordType::AXFR | RecordType::IXFR);
-        if question.class != CLASS_IN || is_transfer {
+        if !matches!(question.class, CLASS_IN | CLASS_ANY) || is_transfer {
             return ResponseCode::Refused;
         }
 
@@ -169,6 +194,7 @@ impl Zone {
     fn has_list_for(&self, name: &str) -> bool {
         match name.rsplit_terminator('.').next() {
             Some("members" | "node" | "tag" | "ip") => self.knows_members,
+            Some("service") => self.knows_members && !self.unknown_services.contains(name),
             Some("leader") => self.knows_leader,
             Some(_) | None => self.knows_servers,
         }

@@ -64,6 +64,33 @@ pub(crate) fn server_addresses(kind: Option<Kind>, endpoints: &Endpoints) -> Vec
         .collect()
 }
 
+/// Returns true if an endpoint of this name, on a host with a clustered server, is taken to be that server's.
+#[cfg(feature = "dns")]
+pub(crate) fn is_server_endpoint(name: &str) -> bool {
+    is_standard(name) || is_client_or_peer(name)
+}
+
+/// Returns true if `endpoints` has all those that some kind of server publishes, and `name` is one of them. Gossip does
+/// not name a member's driver, and a single name such as `kafka` may belong to a plain service.
+#[cfg(feature = "dns")]
+pub(crate) fn is_in_server_set(name: &str, endpoints: &Endpoints) -> bool {
+    if is_client_or_peer(name) {
+        let roles = [EndpointRole::Client, EndpointRole::Peer];
+        return roles.iter().all(|role| role.address(endpoints).is_some());
+    }
+
+    Kind::ALL
+        .iter()
+        .map(|kind| kind.facts().endpoints)
+        .filter(|set| set.iter().any(|endpoint| endpoint.names.contains(&name)))
+        .any(|set| set.iter().all(|endpoint| endpoint.of(endpoints).is_some()))
+}
+
+#[cfg(feature = "dns")]
+fn is_client_or_peer(name: &str) -> bool {
+    matches!(name, "client" | "etcd-client-ssl" | "peer")
+}
+
 /// Returns true if a built-in driver advertises an endpoint of this name.
 fn is_standard(name: &str) -> bool {
     let mut standard = Kind::ALL.iter().flat_map(|kind| kind.facts().endpoints);
