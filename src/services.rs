@@ -5,3 +5,4 @@ pub(crate) mod check_definition;
 pub(crate) mod check_summary;
 pub(crate) mod own_checks;
 pub(crate) mod server_list;
+pub(crate) mod stray_hosts;

@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    bootstrap::{Attestation, Bootstrap, Status},
+    bootstrap::{Attestation, Bootstrap, Cluster, Status},
     membership::{Member, Membership, ReservedTag},
 };
 
@@ -30,7 +30,7 @@ impl VoterSource {
         membership: &Membership,
         is_listed_by_server: bool,
     ) -> Self {
-        let mut members = membership.members.values();
+        let mut members = counted_members(membership, bootstrap.cluster());
         match bootstrap.cluster() {
             Some(cluster) if is_listed_by_server || cluster.founding.is_none() => Self::Server,
             Some(_) => Self::Agents,
@@ -46,7 +46,8 @@ pub fn has_only_agents(membership: &Membership, bootstrap: &Status) -> bool {
     let cluster = bootstrap.cluster.as_ref();
     let is_established = cluster.is_some_and(|cluster| cluster.established);
 
-    bootstrap.server.is_none() && !is_established && !membership.members.values().any(shows_server)
+    let mut members = counted_members(membership, cluster);
+    bootstrap.server.is_none() && !is_established && !members.any(shows_server)
 }
 
 /// Returns true if the member's metadata shows any sign of a server.
@@ -56,4 +57,26 @@ pub fn shows_server(member: &Member) -> bool {
         || summary.server_up.is_some()
         || summary.established
         || ReservedTag::Server.of(&member.tags).is_some()
+}
+
+/// Returns the live members, and the departed ones on which a cluster may depend. A host that joined with the wrong
+/// settings thus stops counting when it goes, but a cluster whose agents are all down is still one.
+fn counted_members<'a>(
+    membership: &'a Membership,
+    cluster: Option<&'a Cluster>,
+) -> impl Iterator<Item = &'a Member> {
+    let members = membership.members.values();
+    members.filter(move |member| member.status.is_active() || may_be_needed(member, cluster))
+}
+
+fn may_be_needed(member: &Member, cluster: Option<&Cluster>) -> bool {
+    let summary = &member.founding;
+    let may_be_voter = match cluster {
+        Some(cluster) => cluster
+            .voters
+            .iter()
+            .any(|voter| voter.is(member.id, &member.endpoints)),
+        None => summary.cluster_id.is_some() || summary.has_voted,
+    };
+    may_be_voter || summary.established || summary.attestation == Attestation::HoldsData
 }

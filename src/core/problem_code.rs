@@ -92,6 +92,8 @@ codes! {
         "Give each host its own `--advertise`, and restart its agent";
     HostDraining = "host_draining", "Some hosts are draining, so clients are not sent there",
         "None; `drain --cancel` puts a host back in service";
+    HostExpectsCluster = "host_expects_cluster", "Most hosts use only discovery, but some wait for a cluster, so `/v1/servers` and `servers-changed` have no list",
+        "Unless a cluster is intended, remove `--server`, `--bootstrap-expect` and `--founders` there, and restart those agents";
     HostUnlisted = "host_unlisted", "A host can become a voter, but the platform does not list it like the others",
         "Correct its tags or labels, or its `--retry-join`";
     EndpointFailing = "endpoint_failing", "An endpoint fails its `--endpoint-check` on some hosts, so clients are not sent there",

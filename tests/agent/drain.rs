@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
-use crate::support::{
-    cluster::{addrs, start},
-    process::{AgentProcess, run},
-    wait::poll_until,
+use crate::{
+    api::bootstrap::{agent_slots, establish_cluster, wait_until},
+    support::{
+        cluster::{addrs, start},
+        process::{AgentProcess, run},
+        wait::poll_until,
+    },
 };
 
 /// A drained host keeps running, but is left out of `/v1/servers`, the list that each wait reads from the given agent.
@@ -61,6 +64,50 @@ fn host_with_a_server_is_referred_to_its_maintenance_turn() {
 
     assert_eq!(status, 409);
     assert!(detail.contains("maintenance run"), "{detail}");
+}
+
+#[test]
+fn host_that_expects_a_cluster_holds_up_the_list_only_until_it_goes() {
+    let (addrs, _) = addrs(3);
+    let flags = ["--join", &addrs[0], "--drain-time", "1s"];
+    let proxy = start("proxy", &addrs[0], &[]);
+    let web = start("web", &addrs[1], &flags);
+    wait_until_lists_servers(&proxy, &["proxy", "web"]);
+
+    let mut stray = start(
+        "stray",
+        &addrs[2],
+        &["--join", &addrs[0], "--bootstrap-expect", "5"],
+    );
+
+    wait_until(&web, "/v1/status", |status| {
+        status.to_string().contains("stray waits for a cluster")
+    });
+    let (status, detail) = web.post("/v1/drain", r#"{"draining":true}"#).problem();
+    assert_eq!(status, 503);
+    assert!(detail.ends_with("stray"), "{detail}");
+
+    stray.kill();
+
+    wait_until_lists_servers(&proxy, &["proxy"]);
+    assert_eq!(run(["drain", &web.http_flag()]).code, 0);
+}
+
+#[test]
+fn departed_host_with_data_keeps_plain_members_from_being_listed() {
+    let slots = agent_slots(3);
+    let (voters, _) = establish_cluster(&slots);
+    let (addrs, _) = addrs(1);
+    let web = start("web", &addrs[0], &["--join", &slots[0].gossip]);
+    wait_until(&web, "/v1/status", |status| status["agents_alive"] == 4);
+
+    for voter in &voters {
+        voter.signal("TERM");
+    }
+
+    wait_until(&web, "/v1/status", |status| status["agents_alive"] == 1);
+    let list = web.get("/v1/servers").body;
+    assert!(!list.contains("web"), "{list}");
 }
 
 #[track_caller]

@@ -10,7 +10,8 @@ use axum::{
     http::{HeaderMap, StatusCode},
     response::Response,
 };
-use chronik_core::{membership::MemberStatus, mode::shows_server, view::check_results};
+use chronik_core::{membership::MemberStatus, mode::shows_server, node::Role, view::check_results};
+use chronik_rules::status::list;
 use tokio::time::timeout;
 
 use crate::{
@@ -24,6 +25,7 @@ use crate::{
         },
         state::Api,
     },
+    services::stray_hosts,
     snapshot::Snapshot,
     storage::drain_record,
 };
@@ -55,6 +57,7 @@ pub(crate) async fn post(
     let announced_at = wait_for_announcement(&api.handle, draining).await?;
 
     if draining {
+        require_current_lists(&api.handle)?;
         let drain_time = api.shared.configuration.now().config.flags.drain_time();
         wait_for_clients(&api.handle, announced_at, drain_time).await?;
         warnings.extend(failed_members_warning(&api.handle.snapshot()));
@@ -109,6 +112,29 @@ async fn wait_for_announcement(handle: &Handle, is_draining: bool) -> Result<Ins
         return Err(reversed());
     }
     Ok(snapshot.taken)
+}
+
+/// Fails while a stray host holds up the list of servers, because handlers then keep the last one, with this host in it.
+fn require_current_lists(handle: &Handle) -> Result<(), Problem> {
+    let snapshot = handle.snapshot();
+    let view = handle.view();
+    let strays = stray_hosts::names(&snapshot.membership, &snapshot.founding, |member| {
+        view.members.iter().any(|usable| usable.id == member.id)
+    });
+
+    let may_be_listed = snapshot.myself().is_some_and(|me| {
+        me.role == Role::Server && !stray_hosts::expects_cluster(me, &snapshot.founding)
+    });
+    if strays.is_empty() || !may_be_listed {
+        return Ok(());
+    }
+
+    let detail = format!(
+        "this host is marked as drained, but handlers may still send clients here: \
+         they get no new list while a cluster is expected by {}",
+        list(&strays)
+    );
+    Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, detail))
 }
 
 /// Waits for contact with the members after the announcement, and then for `drain_time`.

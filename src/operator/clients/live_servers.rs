@@ -4,7 +4,10 @@ use chronik_core::{mode::VoterSource, node::Role, quorum::QuorumStatus, view::Vi
 
 use crate::{
     operator::status::report::Sources,
-    services::server_list::{ServerList, ServersUnknown},
+    services::{
+        server_list::{ServerList, ServersUnknown},
+        stray_hosts::expects_cluster,
+    },
 };
 
 /// Returns true if the members stand for the servers, because no agent has a server or is about to start one.
@@ -12,10 +15,23 @@ pub(super) fn applies(sources: Sources<'_>, view: &View) -> bool {
     let snapshot = sources.snapshot;
     let is_undecided = sources.state.status.get().voter_list.source == VoterSource::Expected
         || snapshot.quorum.status == QuorumStatus::Conflict;
+    if is_undecided || !snapshot.has_only_agents() {
+        return false;
+    }
 
-    let mut members = snapshot.membership.members.values();
-    let has_hosts = members.any(|member| member.role == Role::Server) || !view.is_complete();
-    has_hosts && !is_undecided && snapshot.has_only_agents()
+    // A departed host that waited for a cluster stays in the view while its endpoints work, as in a restart of its agent.
+    let members = &snapshot.membership.members;
+    let has_waiting_host = view
+        .members
+        .iter()
+        .filter_map(|usable| members.get(&usable.id))
+        .any(|member| expects_cluster(member, &snapshot.founding));
+
+    // Departed plain hosts count, so that a fleet that has shrunk to none has an empty list.
+    let has_plain_host = members
+        .values()
+        .any(|member| member.role == Role::Server && !expects_cluster(member, &snapshot.founding));
+    !has_waiting_host && (has_plain_host || !view.is_complete())
 }
 
 pub(super) fn list(view: &View) -> Result<ServerList, ServersUnknown> {

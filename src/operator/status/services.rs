@@ -1,9 +1,12 @@
-//! Reports the endpoints that fail their checks, and the hosts that are draining.
+//! Reports the endpoints that fail their checks, and the hosts that are draining or hold up the list for clients.
 
 use chronik_rules::status::{Code, Problem, list};
 
 use crate::{
-    services::check_summary::{EndpointHosts, ServiceHealth},
+    services::{
+        check_summary::{EndpointHosts, ServiceHealth},
+        stray_hosts,
+    },
     snapshot::Snapshot,
 };
 
@@ -31,7 +34,27 @@ pub(super) fn problems(snapshot: &Snapshot) -> Vec<Problem> {
             message,
         ));
     }
+    problems.extend(stray_hosts_note(snapshot));
     problems
+}
+
+fn stray_hosts_note(snapshot: &Snapshot) -> Option<Problem> {
+    let strays = stray_hosts::names(&snapshot.membership, &snapshot.founding, |member| {
+        member.status.is_active()
+    });
+    if strays.is_empty() {
+        return None;
+    }
+
+    let hosts = list(&strays);
+    let verb = if strays.len() == 1 { "waits" } else { "wait" };
+    let message =
+        format!("{hosts} {verb} for a cluster, so clients and handlers get no list of the hosts");
+    let fix = format!(
+        "if these hosts use only discovery, remove --bootstrap-expect, --founders and --server \
+         on {hosts}, and restart the agent there"
+    );
+    Some(Problem::note(Code::HostExpectsCluster, only_host(&strays), message).with_fix(fix))
 }
 
 pub(super) fn cut_off(own_name: &str) -> Problem {

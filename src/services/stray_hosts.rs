@@ -1,0 +1,45 @@
+//! Finds the hosts that wait for a cluster in a fleet that otherwise uses only discovery.
+//!
+//! Such a host may be the first of a real cluster, so the plain members no longer stand for the servers.
+
+use chronik_core::{
+    bootstrap::Status,
+    membership::{Member, Membership},
+    mode::shows_server,
+    node::Role,
+};
+
+/// Returns true if the member has a server, or waits for a bootstrap.
+pub(crate) fn expects_cluster(member: &Member, bootstrap: &Status) -> bool {
+    shows_server(member) || (member.expect.is_some() && bootstrap.cluster.is_none())
+}
+
+/// Returns the sorted names of the stray hosts among the members that are present. There are none if they would
+/// outnumber the plain ones, as in the first start of a cluster.
+pub(crate) fn names(
+    membership: &Membership,
+    bootstrap: &Status,
+    is_present: impl Fn(&Member) -> bool,
+) -> Vec<String> {
+    let cluster = bootstrap.cluster.as_ref();
+    if cluster.is_some_and(|cluster| cluster.established) {
+        return Vec::new();
+    }
+
+    let mut strays = Vec::new();
+    let mut plain_count = 0;
+    for member in membership.members.values() {
+        if !expects_cluster(member, bootstrap) {
+            let is_plain = member.role == Role::Server && member.expect.is_none();
+            plain_count += usize::from(is_plain && member.status.is_active());
+        } else if is_present(member) {
+            strays.push(member.name.to_string());
+        }
+    }
+    if strays.len() > plain_count {
+        return Vec::new();
+    }
+
+    strays.sort_unstable();
+    strays
+}
