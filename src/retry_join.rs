@@ -274,7 +274,12 @@ impl ProviderPoller {
 
         Arc::make_mut(&mut self.seeds).handle_poll(poll_result(&answer, about), began);
         let outcome = match answer {
-            Ok(lookup) => self.record_seeds(lookup.seeds, ended),
+            Ok(Lookup { mut seeds, .. }) => {
+                seeds
+                    .warnings
+                    .extend(self.copy_tags_warning(&seeds, about.advertised));
+                self.record_seeds(seeds, ended)
+            }
             Err(error) => self.record_failure(error),
         };
 
@@ -295,6 +300,14 @@ impl ProviderPoller {
             began,
             ended,
         });
+    }
+
+    fn copy_tags_warning(&self, seeds: &Seeds, advertised: SocketAddr) -> Option<String> {
+        let has_no_source = !self.copied_tag_keys().is_empty()
+            && own_instance::find(&seeds.instances, advertised).is_none();
+        let warning = "copy_tags copies nothing while the spec does not list this host: \
+                       unless the host has just started, make the spec match it, or use --tag";
+        has_no_source.then(|| warning.to_owned())
     }
 
     /// Returns true if the provider lists instances, but not this host.

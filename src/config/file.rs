@@ -208,6 +208,13 @@ impl Parser<'_> {
             return Err(format!("`{key}` is a table, but {TABLES_HINT}"));
         }
 
+        if key == "server" && value.get_ref().is_bool() {
+            return Err(format!(
+                "`{key}` names the software that the agent manages, such as \"etcd\": for Consul's \
+                 `{key} = false`, leave it out, and write role = \"observer\" if the host offers no service"
+            ));
+        }
+
         let values: Option<Vec<_>> = match (flag.arity, value.get_ref()) {
             (FlagArity::Many(..) | FlagArity::Pairs(..), DeValue::Array(items)) => {
                 items.iter().map(|item| self.item(flag, item)).collect()

@@ -12,7 +12,7 @@ use super::{
     parsed_settings::ParsedFlags,
     raw_values::Options,
 };
-use crate::servers::ServerFlag;
+use crate::{os::spelling::ip_and_port, servers::ServerFlag};
 
 /// Ports that are mistaken for the gossip port, each with the service that uses it.
 const SERVICE_PORTS: &[(&str, &str)] = &[
@@ -48,6 +48,8 @@ pub(super) fn find(given: &Options, flags: &ParsedFlags) -> Vec<String> {
             ));
         }
     }
+
+    warnings.extend(endpoint_warnings(flags));
 
     let gossip_port = flags.bind.port();
     for spec in &flags.retry_join {
@@ -113,6 +115,31 @@ fn flag_problems(flag: &Flag, raw: &RawFlagValues, flags: &ParsedFlags) -> Vec<S
         problems.push(problem.to_owned());
     }
     problems
+}
+
+/// Returns a warning for each endpoint whose host would lead a client to itself.
+fn endpoint_warnings(flags: &ParsedFlags) -> Vec<String> {
+    let is_loopback = |text: &str| ip_and_port(text).is_some_and(|(ip, _)| ip.is_loopback());
+    let is_on_one_host = flags.bind.ip().is_loopback()
+        || flags
+            .advertise
+            .as_ref()
+            .is_some_and(|address| is_loopback(&address.to_string()));
+
+    let mut warnings = Vec::new();
+    for endpoint in &flags.endpoints {
+        let Some((ip, _)) = endpoint.host.as_deref().and_then(ip_and_port) else {
+            continue;
+        };
+        if ip.is_unspecified() || (ip.is_loopback() && !is_on_one_host) {
+            warnings.push(format!(
+                "--endpoint {endpoint} cannot be reached from other hosts: \
+                 write {}=:{} to publish the advertised address",
+                endpoint.name, endpoint.port
+            ));
+        }
+    }
+    warnings
 }
 
 /// Returns the warnings about one seed provider, which was given with the flag `flag`.

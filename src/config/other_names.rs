@@ -113,6 +113,10 @@ const GUESSES: &[(&[&str], &str)] = &[
         "--http ADDR:PORT",
     ),
     (&["name", "hostname", "node-id"], "--node-name NAME"),
+    (&["event-handlers", "watches"], "--on EVENT=CMD"),
+    (&["service", "services"], "--endpoint NAME=:PORT"),
+    (&["checks"], "--endpoint-check NAME=tcp"),
+    (&["snapshot-path"], "--state-dir DIR"),
     (&["cluster-name"], "--cluster NAME"),
     (
         &[
