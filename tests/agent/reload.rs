@@ -1,6 +1,6 @@
 //! Tests configuration reloads: they apply atomically, and each change is logged in one line.
 
-use std::{rc::Rc, time::Duration};
+use std::{net::TcpListener, rc::Rc, time::Duration};
 
 use serde_json::{Value, json};
 
@@ -373,4 +373,80 @@ fn new_token_applies_after_reload() {
         status => Err(status.to_string()),
     });
     assert_eq!(join(OLD_TOKEN), TOKEN_REFUSED);
+}
+
+/// Only `open` accepts connections, and it never responds.
+#[test]
+fn checks_reload_with_their_endpoints() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let open = listener.local_addr().unwrap().port();
+    let (agent, dir) = start_with_config(&format!(
+        "endpoint = ['web=:{open}', 'old=:1', 'moved=:{open}']
+         endpoint-check = ['web=tcp', 'old=tcp', 'moved=tcp']"
+    ));
+    let checks = || agent.get("/v1/members").json()["members"][0]["checks"].clone();
+    let await_checks = |expected: Value| {
+        poll_until(TIMEOUT, || match checks() {
+            found if found == expected => Ok(()),
+            found => Err(found.to_string()),
+        });
+    };
+    let reload = |file: String| {
+        dir.file("agent.toml", &file);
+        assert_eq!(run(["config", "reload", &agent.http_flag()]).code, 0);
+    };
+    await_checks(json!({"web": "passing", "old": "failing", "moved": "passing"}));
+
+    reload(format!(
+        "endpoint = ['web=:1', 'new=:{open}', 'moved=:1']
+         endpoint-check = ['web=tcp port={open}', 'new=http:/up?key=x timeout=30s', 'moved=tcp']"
+    ));
+
+    let at_once = checks();
+    assert_eq!(
+        [&at_once["web"], &at_once["new"], &at_once["moved"]],
+        ["passing", "failing", "failing"]
+    );
+    let expected = json!({"web": "passing", "new": "failing", "moved": "failing"});
+    await_checks(expected.clone());
+    assert_eq!(
+        own_tags(&agent)["chronik.check_specs"],
+        format!("new=http,timeout=30000 web=tcp,port={open}")
+    );
+    assert!(
+        !run(["members", &agent.http_flag()])
+            .stdout
+            .contains("check_specs")
+    );
+    assert_eq!(change_tags(&agent, &["set", "release=v2"]).code, 0);
+    assert_eq!(checks(), expected);
+
+    reload(format!(
+        "endpoint = ['new=:{open}']\nendpoint-check = ['new=tcp']"
+    ));
+
+    await_checks(json!({"new": "passing"}));
+    assert_eq!(own_tags(&agent)["chronik.check_specs"], Value::Null);
+}
+
+#[test]
+fn consul_and_serf_keys_are_refused_with_a_tip() {
+    let (agent, dir) = start_with_config("node-name = 'box'");
+    for (file, tip) in [
+        ("server = false", "observer"),
+        ("event_handlers = ['x']", "did you mean `on`?"),
+    ] {
+        dir.file("agent.toml", file);
+
+        let refused = run(["config", "reload", &agent.http_flag()]);
+
+        assert!(refused.stderr.contains(tip), "{refused:?}");
+    }
+}
+
+#[test]
+fn endpoint_with_a_wildcard_address_gets_a_warning() {
+    let (agent, _dir) = start_with_config("endpoint = ['web=0.0.0.0:8080']");
+
+    await_log_line(&agent, "write web=:8080");
 }

@@ -10,6 +10,17 @@ from test_discovery_guide import replay
 
 GUIDE = "docs/how-to/services.md"
 WEB = "--endpoint web=:8080"
+SLOW_VIRTUAL_HOST = """
+import http.server, time
+
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        time.sleep(3)
+        self.send_response(200 if self.headers["Host"] == "www.example.com" else 400)
+        self.end_headers()
+
+http.server.ThreadingHTTPServer(("", 8081), Handler).serve_forever()
+"""
 
 
 @pytest.fixture
@@ -49,6 +60,7 @@ def test_drained_host_is_in_no_answer_while_its_agent_restarts(cluster, flags):
     def is_unlisted():
         assert dig(proxy, "members") == [proxy.ip]
         assert dig(proxy, "_web._tcp.members", "SRV") == []
+        assert dig(proxy, "web.service") == []
         assert web.name not in json.dumps(proxy.api("/v1/servers"))
 
     replay(web, documented(GUIDE, "## Drain a host", "console"))
@@ -88,6 +100,25 @@ def test_drain_without_contact_does_not_report_success(cluster):
     web.check("chronik-agent drain")
 
     assert member(proxy, web)["draining"]
+
+
+def test_http_check_takes_a_name_a_port_and_a_timeout(cluster):
+    options = {
+        "web": "port=8081 server_name=www.example.com timeout=10s",
+        "no-name": "port=8081 timeout=10s",
+        "no-port": "server_name=www.example.com timeout=10s",
+        "no-time": "port=8081 server_name=www.example.com",
+    }
+    flags = [f"--endpoint {name}=:8080 --endpoint-check '{name}=http:/ {text}'" for name, text in options.items()]
+    web = cluster.add_host(f"chronik-agent --dns 127.0.0.1:8600 {' '.join(flags)}")
+    web.commands["web"] = f"python3 {web.write('/run/slow.py', SLOW_VIRTUAL_HOST)}"
+
+    web.start("web", "agent")
+
+    eventually(lambda: dig(web, "web.service") == [web.ip])
+    assert member(web, web)["checks"] == dict.fromkeys(options, "failing") | {"web": "passing"}
+    assert dig(web, "web.service", "SRV")[0].startswith("0 1 8080 ")
+    assert dig(web, "no-name.service") == []
 
 
 def test_https_check_verifies_the_ca_and_the_name(cluster):
@@ -195,6 +226,15 @@ def test_zone_and_region_outlast_an_outage_until_a_provider_corrects_them(cluste
             restart(without_cloud)
             eventually(lambda: location() == (None, None))
             consistently(lambda: location() == (None, None), 1)
+
+
+def test_copy_tags_warns_on_a_host_that_the_spec_does_not_list(cluster):
+    with serve_aws() as aws:
+        host = aws.connect(cluster.add_host(f"chronik-agent --retry-join '{SPEC} copy_tags=env'"))
+
+        host.start()
+
+        eventually(lambda: "copy_tags copies nothing" in host.log("agent"))
 
 
 def test_invalid_copy_tags_are_refused(cluster):
