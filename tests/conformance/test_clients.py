@@ -143,6 +143,29 @@ def test_haproxy_ends_the_watches_on_a_failed_server(new_cluster, fault):
 
 
 @pytest.mark.nightly
+@pytest.mark.parametrize("victim", ["follower", "proxy"])
+def test_haproxy_keeps_the_watches_through_a_short_outage(new_cluster, victim):
+    _, servers, observer = start(new_cluster)
+    start_haproxy(observer)
+    observer.start()
+    status = "curl -sSf -m 5 -d {} http://127.0.0.1:2379/v3/maintenance/status"
+    eventually(lambda: len({json.loads(observer.check(status))["header"]["member_id"] for _ in servers}) == 3)
+    watches = [f"watch-{number}" for number in range(3)]
+    request = json.dumps({"create_request": {"key": "eA=="}})
+    for name in watches:
+        observer.commands[name] = f"curl -sN -d '{request}' http://127.0.0.1:2379/v3/watch; echo ended"
+    observer.start()
+    eventually(lambda: all("created" in observer.log(name) for name in watches))
+    host = observer if victim == "proxy" else servers[1]
+
+    host.drop("")
+    host.drop("", "output")
+    host.check("sleep 3; nft flush ruleset")
+
+    consistently(lambda: not any("ended" in observer.log(name) for name in watches), 10)
+
+
+@pytest.mark.nightly
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL], ids=["stopped", "killed"])
 def test_list_outlasts_the_agents(new_cluster, number):
     cluster, servers, observer = start(new_cluster)
