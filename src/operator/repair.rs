@@ -6,6 +6,7 @@ pub mod command;
 pub(crate) mod ejections;
 pub(crate) mod endpoint;
 pub(crate) mod history_store;
+mod own_contact;
 pub(crate) mod reconciler;
 mod serverless;
 pub(super) mod state;

@@ -23,6 +23,7 @@ pub(crate) fn own_claim(
     state: &OperatorState,
     now: Instant,
 ) -> Option<ServerClaim> {
+    state.repair.observe_contact(machine, now);
     let repair = state.repair.get();
     let me = machine.me().id;
     let cluster = machine.founding().cluster.as_ref()?;
@@ -30,7 +31,9 @@ pub(crate) fn own_claim(
         return None;
     }
 
-    if is_lagging(me, seen, &repair, now) {
+    let own = machine.membership().members.get(&me);
+    let was_usable = own.and_then(ServerClaim::of) != Some(ServerClaim::Unusable);
+    if is_lagging(me, was_usable, seen, &repair, now) {
         return Some(ServerClaim::Unusable);
     }
     let leads = seen
@@ -60,7 +63,13 @@ pub(crate) fn own_claim(
 
 /// Returns true if a recent verdict, the planner's shared assessment of every member, shows that the local server does
 /// not keep up with its cluster.
-fn is_lagging(me: NodeId, seen: &PolledServerStatus, repair: &RepairState, now: Instant) -> bool {
+fn is_lagging(
+    me: NodeId,
+    was_usable: bool,
+    seen: &PolledServerStatus,
+    repair: &RepairState,
+    now: Instant,
+) -> bool {
     let Some((verdict, at)) = &repair.shared.latest else {
         return false;
     };
@@ -68,8 +77,11 @@ fn is_lagging(me: NodeId, seen: &PolledServerStatus, repair: &RepairState, now: 
         return false;
     }
 
+    // A verdict from an outage of this host says nothing about its server now, but neither does it clear that server.
+    let is_outdated = was_usable && seen.answers && repair.contact.may_predate_return(*at);
     match verdict.member(me).map(|member| member.state) {
         Some(MemberState::Behind | MemberState::Stalled) => true,
+        Some(MemberState::Down | MemberState::Unknown) if is_outdated => false,
         // `Down` counts only if the verdict's side can write, because a verdict from the minority side of a partition
         // calls the working servers down.
         Some(MemberState::Down) => verdict.is_writable,

@@ -17,6 +17,7 @@ use chronik_rules::{
     survivors::{self, Ejected, MajorityWatch, Outlived, Support, Unmanaged},
 };
 
+use super::own_contact::OwnContact;
 use crate::{
     operator::published::{Changes, Published},
     servers::{Kind, PolledServerStatus, ServerHealth},
@@ -53,6 +54,15 @@ impl Repair {
         let next = last.verdict.next(&last.shared, snapshot);
         if next != last.verdict {
             self.state.update(|state| state.verdict = next);
+        }
+    }
+
+    pub(crate) fn observe_contact(&self, machine: &Machine, now: Instant) {
+        let gossip = machine.gossip();
+        let last = self.get().contact;
+        let next = last.next(gossip.is_stale(now), gossip.counters().renewals, now);
+        if next != last {
+            self.state.update(|state| state.contact = next);
         }
     }
 
@@ -133,6 +143,7 @@ pub(crate) struct RepairState {
     /// Updated just before the poll that it belongs to.
     pub(crate) server_health: ServerHealth,
     pub(crate) verdict: ShownVerdict,
+    pub(crate) contact: OwnContact,
     pub(crate) data_loss: LostVoters,
     /// The planners' verdict and history.
     pub(crate) shared: SharedState,
