@@ -26,7 +26,7 @@ mod seed_polling;
 mod snapshot_schedule;
 mod succession_store;
 mod timerfd;
-mod view_tracker;
+mod view_driver;
 mod wait_reason_log;
 
 use std::{
@@ -447,13 +447,8 @@ impl Agent {
 
         // The publisher makes the first snapshot. The handle reads the snapshots, sends commands to the event loop, and
         // carries the operator's state.
-        let (publisher, snapshots) = Publisher::new(
-            &machine,
-            about.clone(),
-            &pollers,
-            loop_hooks,
-            remembered.into_values().collect(),
-        );
+        let (publisher, snapshots) =
+            Publisher::new(&machine, about.clone(), &pollers, loop_hooks, &remembered);
         let handle = operator.attach(create_handle(snapshots, command_tx, &publisher, &config));
         let channels = &handle.channels;
         channels.is_draining.send_replace(is_draining);

@@ -27,7 +27,7 @@ use crate::{
     api::status::ClusterStatus,
     operator::{state::OperatorState, status::report},
     servers::PolledServerStatus,
-    snapshot::{MemberVersions, Snapshot},
+    snapshot::{FullSnapshot, Snapshot},
     storage::location::request::{CloneRequest, CloneTask},
 };
 
@@ -202,11 +202,11 @@ pub(crate) struct QuarantineLink {
     pub(crate) task: Option<CloneTask>,
 }
 
-/// What the event loop and the other tasks exchange beside the [`Snapshot`], which is public and cannot gain fields.
+/// What the event loop and the other tasks exchange, apart from commands.
 #[derive(Debug, Default)]
 pub(crate) struct LoopChannels {
-    pub(crate) versions: watch::Sender<Arc<MemberVersions>>,
-    pub(crate) view: watch::Sender<Arc<chronik_core::view::View>>,
+    /// `None` if an embedder has created the handle, and publishes the snapshots itself.
+    pub(crate) latest: watch::Sender<Option<Arc<FullSnapshot>>>,
     /// True if the agent has DNS or a handler, or has been asked for the servers or the event stream.
     pub(crate) has_clients: watch::Sender<bool>,
     pub(crate) user_events: user_event_link::UserEventLink,
@@ -267,6 +267,12 @@ impl Handle {
         self.snapshots.borrow().clone()
     }
 
+    /// Returns the latest state with its private parts. A response takes all that it needs from one of these.
+    pub(crate) fn full_snapshot(&self) -> Arc<FullSnapshot> {
+        let latest = self.channels.latest.borrow().clone();
+        latest.unwrap_or_else(|| Arc::new(FullSnapshot::new(self.snapshot())))
+    }
+
     /// Returns a receiver that is notified of each change to the published state.
     pub(crate) fn subscribe(&self) -> watch::Receiver<Arc<Snapshot>> {
         self.snapshots.clone()
@@ -279,7 +285,7 @@ impl Handle {
 
     /// Returns whose list of voters counts.
     pub(crate) fn voter_list(&self) -> chronik_core::succession::VoterListReport {
-        self.operator.voter_list()
+        self.full_snapshot().voter_list.clone()
     }
 
     /// Returns the change index of the planners' verdict.
@@ -287,14 +293,9 @@ impl Handle {
         self.operator.verdict_index()
     }
 
-    #[cfg(feature = "dns")]
-    pub(crate) fn usable_servers(&self) -> Arc<crate::services::server_list::ShownServers> {
-        self.operator.usable_servers()
-    }
-
     /// Returns the members and endpoints that clients can use, and whether those are all.
     pub(crate) fn view(&self) -> Arc<chronik_core::view::View> {
-        self.channels.view.borrow().clone()
+        self.full_snapshot().view.clone()
     }
 
     pub(crate) fn server_metrics(&self) -> server_metrics::ServerMetrics {

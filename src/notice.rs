@@ -11,6 +11,7 @@ use chronik_core::{
     membership::{Member, MemberStatus, Membership},
     node::NodeId,
     string_enum::StringEnum,
+    view::member_events::MemberChange,
 };
 use chronik_rules::planner::ChangeRecord;
 use tracing::Level;
@@ -687,6 +688,19 @@ impl Event {
             .collect();
         members.sort_by_key(|member| member.id);
         self.members = members.into();
+    }
+
+    /// Returns what has happened to the subjects, if this is an event about members.
+    pub(crate) fn member_change(&self) -> Option<MemberChange> {
+        let changes = [
+            (LEFT.kind, MemberChange::Left),
+            (FAILED.kind, MemberChange::Failed),
+            (REMOVED.kind, MemberChange::Removed),
+            (JOINED.kind, MemberChange::Joined),
+            (UPDATED.kind, MemberChange::Updated),
+        ];
+        let (_, change) = changes.into_iter().find(|(kind, _)| *kind == self.kind)?;
+        Some(change)
     }
 
     /// Returns the recorded entry of a subject.

@@ -4,6 +4,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
+    ops::Deref,
     sync::Arc,
     time::{Duration, Instant, SystemTime},
 };
@@ -14,6 +15,8 @@ use chronik_core::{
     mode,
     node::{ClusterName, Epoch, NodeId},
     quorum::Quorum,
+    succession::VoterListReport,
+    view::View,
 };
 use chronik_providers::Instance;
 use chronik_rules::{
@@ -25,6 +28,7 @@ use crate::{
     notice::History,
     os::quota::QuotaUsage,
     servers::{PolledServerStatus, ServerFlag},
+    services::server_list::ShownServers,
 };
 
 pub use crate::compat::snapshot::*;
@@ -107,6 +111,41 @@ impl ShownVerdict {
             index: self.index + u64::from(has_changed),
             current: believed.map(|(verdict, observed_at)| (verdict.clone(), observed_at)),
         }
+    }
+}
+
+/// A [`Snapshot`], which is public and cannot gain fields, together with everything else from the same moment.
+#[derive(Debug)]
+pub(crate) struct FullSnapshot {
+    pub(crate) public: Arc<Snapshot>,
+    pub(crate) view: Arc<View>,
+    pub(crate) servers: ShownServers,
+    pub(crate) versions: Arc<MemberVersions>,
+    pub(crate) voter_list: VoterListReport,
+}
+
+impl FullSnapshot {
+    /// Returns the snapshot of an agent that knows nothing beyond `public`.
+    pub(crate) fn new(public: Arc<Snapshot>) -> Self {
+        let servers = ShownServers {
+            index: public.about.index_base(),
+            ..ShownServers::default()
+        };
+        Self {
+            public,
+            view: Arc::default(),
+            servers,
+            versions: Arc::default(),
+            voter_list: VoterListReport::default(),
+        }
+    }
+}
+
+impl Deref for FullSnapshot {
+    type Target = Snapshot;
+
+    fn deref(&self) -> &Snapshot {
+        &self.public
     }
 }
 

@@ -28,6 +28,7 @@ use chronik_rules::disaster_recovery::RECOVERY_AUTHOR;
 use tokio::{net::TcpStream, sync::mpsc, task::JoinSet};
 
 use super::{
+    checks::absent_members::ProbeReport,
     crash_watch::CrashWatch,
     events::dispatch::Dispatcher,
     membership_rpc::MembershipRpcRouter,
@@ -208,6 +209,7 @@ enum WakeReason {
     DialCompleted(CompletedDial),
     WriteCompleted(Box<CompletedWrite>),
     SuccessionWritten(WrittenRecord),
+    Probe(ProbeReport),
     Datagrams,
     Refresh,
     Timer,
@@ -362,12 +364,8 @@ impl EventLoop {
             Some(Ok(dial)) = self.dials.in_flight.join_next() => WakeReason::DialCompleted(dial),
             Some(command) = self.inputs.commands.recv() => WakeReason::Command(command),
             Some(message) = self.inputs.planner.recv() => WakeReason::Planner(Box::new(message)),
-            // The operator yields an input of disaster recovery, or `None` to ask for a new snapshot.
-            input = self.publisher.operator.next_input() => match input {
-                Some(input) => WakeReason::Recovery(input),
-                None => WakeReason::Refresh,
-            },
-            () = self.publisher.probes.changed() => WakeReason::Refresh,
+            Some(input) = self.publisher.operator.next_input() => WakeReason::Recovery(input),
+            Some(report) = self.publisher.view.next_report() => WakeReason::Probe(report),
             () = self.publisher.channels.refresh.notified() => WakeReason::Refresh,
             Some(update) = self.inputs.provider_updates.recv() => WakeReason::Update(update),
             () = self.timer.wait(deadline, now()) => WakeReason::Timer,
@@ -450,6 +448,9 @@ impl EventLoop {
                 self.stop(now);
             }
             WakeReason::Refresh => self.publisher.refresh(now),
+            WakeReason::Probe((id, outcome)) => {
+                self.publisher.view.tracker.handle_probe(id, outcome, now)
+            }
             WakeReason::Command(command) => self.handle_command(command, now),
             // Each message from the planner of membership changes both updates the shared state and starts a survey.
             WakeReason::Planner(message) => {
@@ -808,7 +809,7 @@ impl EventLoop {
         if !is_leaving && self.machine.fault().is_none() {
             let members = self.machine.membership().members.values();
             let others = members.filter(|member| member.id != self.about.id);
-            let listed = others.filter(|member| self.publisher.view.is_listed(member.id));
+            let listed = others.filter(|member| self.publisher.view.tracker.is_listed(member.id));
             self.peer_cache.save_if_changed(listed, now);
         }
     }
@@ -839,6 +840,8 @@ impl EventLoop {
         self.send_datagrams();
         self.start_dials(dial_time);
         self.publish(now);
+        // A probe gets little time for its first response, so the time that this iteration has taken must not count.
+        self.publisher.view.run_probes(now + now.elapsed());
         self.flush_replies();
 
         // The loop ends at the deadline even if the leave has not been announced.

@@ -1,7 +1,8 @@
 //! Publishes the event loop's state as snapshots, and logs the changes between them.
 
 use std::{
-    collections::BTreeSet,
+    collections::BTreeMap,
+    net::SocketAddr,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -20,21 +21,22 @@ use tokio::sync::watch;
 
 use super::{
     cloud_tags::Location,
-    events::{dispatch::Dispatcher, snapshot_diff::SnapshotDiffer},
+    events::{dispatch::Dispatcher, server_changes::ServerChanges, snapshot_diff::SnapshotDiffer},
     snapshot_schedule::SnapshotSchedule,
-    view_tracker::{PROBE_INTERVAL, ViewTracker},
+    view_driver::ViewDriver,
     wait_reason_log::ReasonLog,
 };
 use crate::{
     handle::LoopChannels,
-    net::{own_instance, port_probes::PortProbes},
+    net::own_instance,
     notice::{Event, History},
     operator::loop_hooks::{Assessment, LoopHooks},
     os::quota::QuotaUsage,
     retry_join::{ProviderPoller, SeedUpdate},
     servers::PolledServerStatus,
     snapshot::{
-        AgentStartupInfo, Discovery, MemberVersions, ProviderReport, Snapshot, StateWriteStats,
+        AgentStartupInfo, Discovery, FullSnapshot, MemberVersions, ProviderReport, Snapshot,
+        StateWriteStats,
     },
 };
 
@@ -46,8 +48,7 @@ const REFRESH_SLACK: Duration = Duration::from_millis(400);
 /// Log target of the per-member messages, for use in `--log-level`.
 const MEMBERS_LOG_TARGET: &str = "chronik_agent::members";
 
-/// The publisher of the agent's state for the API and other tasks. The latest `Snapshot` is stored only in the watch
-/// channel.
+/// The publisher of the agent's state for the API and other tasks.
 pub(super) struct Publisher {
     about: Arc<AgentStartupInfo>,
     discovery: Arc<Discovery>,
@@ -56,11 +57,11 @@ pub(super) struct Publisher {
     /// The observed state of the local server, if a driver polls it.
     server: Option<Arc<PolledServerStatus>>,
     pub(super) operator: LoopHooks,
+    latest: Arc<FullSnapshot>,
+    /// Wakes the readers that wait for a change.
     snapshots: watch::Sender<Arc<Snapshot>>,
-    pub(super) view: ViewTracker,
-    pub(super) probes: PortProbes,
-    /// How often the view has become complete or incomplete. Each time counts in the published index of the members.
-    completeness_changes: u64,
+    pub(super) view: ViewDriver,
+    server_changes: ServerChanges,
     differ: SnapshotDiffer,
     reasons: ReasonLog,
     pub(super) handlers: Dispatcher,
@@ -75,7 +76,7 @@ impl Publisher {
         about: Arc<AgentStartupInfo>,
         pollers: &[ProviderPoller],
         operator: LoopHooks,
-        remembered: BTreeSet<NodeId>,
+        remembered: &BTreeMap<SocketAddr, NodeId>,
     ) -> (Self, watch::Receiver<Arc<Snapshot>>) {
         let now = about.started.instant;
         // Each run counts its indexes from another base, so that a long poll from before a restart returns at once.
@@ -88,11 +89,15 @@ impl Publisher {
             ..snapshot(machine, &about, &discovery, None, None, now)
         });
 
-        let view = ViewTracker::new(remembered, &first);
+        let view = ViewDriver::new(remembered, &about);
         let differ = SnapshotDiffer::new(&first);
-        let (snapshots, receiver) = watch::channel(first);
+        let (snapshots, receiver) = watch::channel(first.clone());
+        let latest = Arc::new(FullSnapshot {
+            versions: versions(machine),
+            ..FullSnapshot::new(first)
+        });
         let channels = Arc::new(LoopChannels::default());
-        channels.versions.send_replace(versions(machine));
+        channels.latest.send_replace(Some(latest.clone()));
         channels
             .seeds
             .send_replace(pollers.iter().map(ProviderPoller::seeds).collect());
@@ -104,10 +109,10 @@ impl Publisher {
             channels,
             server: None,
             operator,
+            latest,
             snapshots,
             view,
-            probes: PortProbes::default(),
-            completeness_changes: 0,
+            server_changes: ServerChanges::default(),
             differ,
             reasons: ReasonLog::default(),
             handlers: Dispatcher::default(),
@@ -119,7 +124,15 @@ impl Publisher {
 
     /// Returns the time at which the event loop must wake up to publish the agent's state again.
     pub(super) fn next_deadline(&self) -> Instant {
-        self.refresh_at + REFRESH_SLACK
+        let deadlines = [
+            self.view.next_update(),
+            self.view.tracker.next_probe(),
+            self.server_changes.deadline(),
+        ];
+        deadlines
+            .into_iter()
+            .flatten()
+            .fold(self.refresh_at + REFRESH_SLACK, Instant::min)
     }
 
     /// Forces the agent's state to be published in this loop iteration.
@@ -160,7 +173,7 @@ impl Publisher {
 
     /// Gossips what the operator announces, and reaps terminated members. This reads the tags of every member.
     pub(super) fn apply_operator_results(&mut self, machine: &mut Machine, now: Instant) {
-        let last = self.snapshots.borrow().clone();
+        let last = self.latest.clone();
         self.operator
             .announce(machine, self.server.as_deref(), &last.encryption, now);
     }
@@ -277,33 +290,44 @@ impl Publisher {
 
     /// Returns true if the agent's state has changed since it was last published, or a periodic refresh is due.
     pub(super) fn is_due(&self, machine: &Machine, now: Instant) -> bool {
-        now >= self.refresh_at || self.is_outdated(machine) || self.has_discovery_news()
+        now >= self.refresh_at
+            || self.is_outdated(machine)
+            || self.has_discovery_news()
+            || self.is_view_due(now)
     }
 
     /// Schedules the next refresh, and returns true if this one needs a snapshot.
     pub(super) fn begin_refresh(&mut self, machine: &Machine, now: Instant) -> bool {
         self.refresh_at = now + REFRESH_INTERVAL;
 
-        // The operator's rules, and the rule that completes the view, tell the time by the snapshots.
+        // The operator's rules, and the view, tell the time by the snapshots.
         let has_server = self.server.is_some() || machine.founding().server.is_some();
-        if has_server || !self.view.current().is_complete() || self.is_outdated(machine) {
+        let tracker = &self.view.tracker;
+        let is_view_busy =
+            !tracker.current().is_complete() || tracker.is_probing() || self.is_view_due(now);
+        if has_server || is_view_busy || self.is_outdated(machine) {
             self.schedule.record_activity(now);
         }
 
-        let taken = self.snapshots.borrow().taken;
+        let taken = self.latest.taken;
         let members = machine.membership().members.len();
         let has_operator_news = self.operator.take_news(machine);
         has_operator_news || self.has_discovery_news() || self.schedule.is_due(taken, members, now)
     }
 
+    fn is_view_due(&self, now: Instant) -> bool {
+        let deadlines = [self.view.next_update(), self.server_changes.deadline()];
+        deadlines.into_iter().flatten().any(|at| at <= now)
+    }
+
     /// A provider's poll gets a snapshot, but does not end the fleet's rest.
     fn has_discovery_news(&self) -> bool {
-        self.snapshots.borrow().discovery.index != self.discovery.index
+        self.latest.discovery.index != self.discovery.index
     }
 
     fn is_outdated(&self, machine: &Machine) -> bool {
-        let last = self.snapshots.borrow();
-        last.membership.index != machine.membership().index + self.completeness_changes
+        let last = &self.latest;
+        last.membership.index != machine.membership().index + self.view.completeness_changes
             || last.founding.index != machine.founding().index
             || last.quorum.index != machine.quorum().index
     }
@@ -319,7 +343,7 @@ impl Publisher {
         now: Instant,
     ) {
         quotas.extend(dial_usage(machine.gossip().dial_use()));
-        let last = self.snapshots.borrow().clone();
+        let last = self.latest.clone();
         let server = self.server.clone();
         let mut next = Snapshot {
             budgets: quotas,
@@ -328,93 +352,103 @@ impl Publisher {
             ..snapshot(machine, &self.about, &self.discovery, server, leave_by, now)
         };
 
-        // An agent that is leaving no longer follows the others.
         let has_new_view = if next.leaving {
+            self.view.stop();
             false
         } else {
-            self.update_view(&next)
+            self.view.update(
+                machine,
+                &self.channels,
+                &self.operator.confirmed_servers(),
+                now,
+            )
         };
-        Arc::make_mut(&mut next.membership).index += self.completeness_changes;
+        let view = self.view.tracker.current().clone();
+        Arc::make_mut(&mut next.membership).index += self.view.completeness_changes;
 
-        // Log the new notices, and add them to the history.
-        // `assess` first updates the operator's verdict, status and usable servers for the new snapshot.
         let Assessment {
             status,
             notices: operator_notices,
-            has_changed: has_assessment_changed,
-        } = self.operator.assess(&next, self.view.current(), now);
+            servers,
+            has_changed: has_new_status,
+        } = self.operator.assess(&next, &view, now);
+        let servers = if next.leaving {
+            last.servers.clone()
+        } else {
+            last.servers.next(servers, &view)
+        };
+
         let mut notices = self.differ.diff(&last, &next, &status);
         notices.extend(operator_notices);
+        // A list of voters can be known while the agent is still joining, but may yet grow.
+        let list = view.members().and(servers.list.as_ref().ok());
+        notices.extend(
+            self.server_changes
+                .poll(list, self.view.tracker.activity(), &next),
+        );
         for received in self.channels.user_events.received.send_replace(Vec::new()) {
             let sender = next.membership.members.get(&received.sender);
             notices.push(Event::of_user(received, sender, now));
         }
+        let new_events = record_notices(notices, &mut next);
 
-        let mut new_events = Vec::new();
-        for notice in notices {
-            Arc::make_mut(&mut next.notices).add(notice.clone());
-            // A notice about something that happened before this agent started is kept in the history, but not logged.
-            if !notice.is_past {
-                let since = self.about.started.wall_at(notice.since);
-                notice.log(&humantime::format_rfc3339_seconds(since).to_string());
-                new_events.push(Event {
-                    number: next.notices.last(),
-                    ..notice
-                });
-            }
-        }
-
-        let next = Arc::new(next);
+        let mut member_versions = last.versions.clone();
         if last.membership.index != next.membership.index {
-            self.channels.versions.send_replace(versions(machine));
+            member_versions = versions(machine);
             log_changes(&last.membership, &next.membership);
         }
         // These log the operator's findings, and each reason to wait that has lasted for a few seconds.
         self.operator.log_findings(&status, now);
         self.reasons.update(&next, now);
 
+        let has_new_answers = has_new_view || has_new_status || servers.index != last.servers.index;
+        let full = FullSnapshot {
+            public: Arc::new(next),
+            view,
+            servers,
+            versions: member_versions,
+            voter_list: machine.voter_list().clone(),
+        };
+        self.replace_snapshot(full, has_new_answers);
+
+        self.handlers.dispatch(new_events, &self.latest);
+    }
+
+    fn replace_snapshot(&mut self, next: FullSnapshot, has_new_answers: bool) {
         // A reader that waits for a change is not woken for a refresh.
-        let wakes_readers = has_new_view || has_assessment_changed || has_changed(&last, &next);
-        if has_new_view || has_assessment_changed {
-            self.schedule.record_activity(now);
+        let wakes_readers = has_new_answers || has_changed(&self.latest, &next);
+        if has_new_answers {
+            self.schedule.record_activity(next.taken);
         }
+
+        self.latest = Arc::new(next);
+        self.channels.latest.send_replace(Some(self.latest.clone()));
         self.snapshots.send_if_modified(|current| {
-            *current = next;
+            *current = self.latest.public.clone();
             wakes_readers
         });
+
         // The new status is announced only now that its snapshot can be read.
         self.operator.publish_status(&self.about);
-
-        let is_complete = self.view.current().is_complete();
-        self.handlers
-            .dispatch(new_events, machine.membership(), is_complete);
     }
+}
 
-    /// Publishes the view that goes with `next`, and returns true if it has changed.
-    fn update_view(&mut self, next: &Snapshot) -> bool {
-        let was_complete = self.view.current().is_complete();
-        let has_clients = *self.channels.has_clients.borrow();
-
-        self.view.handle_snapshot(next);
-        let wanted = self.view.wanted_ports(next, has_clients);
-        let ports = self.probes.watch(wanted, PROBE_INTERVAL);
-        let has_changed = self
-            .view
-            .update(next, &self.channels.seeds.borrow(), &ports);
-
-        let view = self.view.current();
-        // Without gossip, only a probe can show that a service is back.
-        self.probes.outlast_refusals(!view.is_complete());
-        if view.is_complete() != was_complete {
-            tracing::debug!(completeness = ?view.completeness, "the view of the members has changed");
-            self.completeness_changes += 1;
-            // An agent that is cut off probes further ports.
-            let wanted = self.view.wanted_ports(next, has_clients);
-            self.probes.watch(wanted, PROBE_INTERVAL);
+/// Logs the notices and adds them to the history in `next`. Returns those for the handlers.
+fn record_notices(notices: Vec<Event>, next: &mut Snapshot) -> Vec<Event> {
+    let mut new_events = Vec::new();
+    for notice in notices {
+        Arc::make_mut(&mut next.notices).add(notice.clone());
+        // A notice about something that happened before this agent started is kept in the history, but not logged.
+        if !notice.is_past {
+            let since = next.about.started.wall_at(notice.since);
+            notice.log(&humantime::format_rfc3339_seconds(since).to_string());
+            new_events.push(Event {
+                number: next.notices.last(),
+                ..notice
+            });
         }
-        self.channels.view.send_replace(view.clone());
-        has_changed
     }
+    new_events
 }
 
 /// Returns true if `next` is more than a periodic refresh of `last`.

@@ -174,6 +174,16 @@ pub(crate) struct SendEventRequest {
     pub(crate) payload: String,
 }
 
+/// A user event that has been sent.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct SentEvent {
+    #[serde(flatten)]
+    pub(crate) event: UserEvent,
+    /// Set if no other member responds, so that only this agent has the event so far.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) warning: Option<String>,
+}
+
 impl DetailedSubject {
     fn of(subject: Subject, member: Option<&Member>) -> Self {
         Self {

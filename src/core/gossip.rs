@@ -63,7 +63,7 @@ pub use self::{
 use crate::{
     bootstrap::incompatible_peers::ProtocolCheckResults,
     counters::Counters,
-    membership::{Member, MemberStatus, Membership},
+    membership::{Member, MemberStatus, Membership, Reach},
     node::{Epoch, NodeId},
     wire::{Gate, KeyChange, KeyState, Keyring},
 };
@@ -474,6 +474,13 @@ impl Gossip {
         // The majority is in doubt if the active voters make one only together with those that have stopped answering.
         let context = gossip_context!(self.parts, now);
         self.parts.detector.sweeps().is_majority_in_doubt(&context)
+    }
+
+    /// Returns true if `member` has answered at the address that it advertises. Without a key, an ack can be forged.
+    #[doc(hidden)]
+    pub fn has_proven_address(&self, member: &Member) -> bool {
+        let has_acked = matches!(member.reach, Some(Reach::Datagram | Reach::Stream));
+        self.parts.link.is_validated(member.addr) || (has_acked && self.keyring().is_some())
     }
 
     /// Returns true if this node has ever heard from another node.

@@ -1,8 +1,30 @@
-//! Decides which members and endpoints clients can use.
+//! Decides which members and endpoints clients can use. `docs/reference/usable-members.md` states the rule for users.
+//!
+//! Gossip tells only whether an agent responds, which says little about the services on its host:
+//!
+//! - While an agent is alive, it runs its `own_check`s, and the others believe its `check_results`.
+//! - During its `absence`, the others run its `announced_check`s themselves, as one `probe_series` for each endpoint.
+//! - `host` chooses between the two, and `completeness` says whether an empty answer may be given.
+//! - `list_pacer` and `member_events` decide what the handlers are told, and when.
 
+mod absence;
 pub mod announced_check;
 pub mod check_results;
+mod completeness;
+mod host;
+mod inputs;
+pub mod list_pacer;
+pub mod member_events;
 pub mod own_check;
+pub mod probe;
+mod probe_series;
+#[cfg(test)]
+mod tests;
+mod tracker;
 mod usable;
 
-pub use self::usable::{Completeness, UsableMember, UsableServer, View};
+pub use self::{
+    inputs::ViewInputs,
+    tracker::ViewTracker,
+    usable::{Completeness, UsableMember, UsableServer, View},
+};

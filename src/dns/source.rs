@@ -9,7 +9,7 @@ use super::{
     record::normalize_name,
     zone::{Contents, Zone},
 };
-use crate::{handle::Handle, services::server_list::ShownServers};
+use crate::handle::Handle;
 
 #[derive(Debug)]
 pub(super) struct ZoneSource {
@@ -23,7 +23,7 @@ pub(super) struct ZoneSource {
 #[derive(Debug)]
 struct BuiltZone {
     view: Arc<View>,
-    servers: Arc<ShownServers>,
+    servers_index: u64,
     zone: Arc<Zone>,
 }
 
@@ -39,11 +39,12 @@ impl ZoneSource {
     }
 
     pub(super) fn zone(&self) -> Arc<Zone> {
-        let view = self.handle.view();
-        let servers = self.handle.usable_servers();
+        let snapshot = self.handle.full_snapshot();
+        let view = snapshot.view.clone();
+        let servers = &snapshot.servers;
         if let Some(built) = &*self.latest.borrow()
             && Arc::ptr_eq(&built.view, &view)
-            && built.servers.index == servers.index
+            && built.servers_index == servers.index
         {
             return Arc::clone(&built.zone);
         }
@@ -52,13 +53,13 @@ impl ZoneSource {
             view: &view,
             servers: servers.list.as_deref().ok(),
             // Serial numbers wrap.
-            serial: self.handle.snapshot().membership.index as u32,
+            serial: snapshot.membership.index as u32,
         };
         let zone = Arc::new(Zone::new(&self.origin, self.own_ip, &contents));
 
         self.latest.send_replace(Some(BuiltZone {
             view,
-            servers,
+            servers_index: servers.index,
             zone: Arc::clone(&zone),
         }));
         zone

@@ -39,7 +39,6 @@ use crate::{
         turns::{self, fleet_lock, window_endpoint},
     },
     storage::location::request::CloneRequest,
-    user_event::UserEvent,
 };
 
 /// Creates a `GET` route, which also serves `HEAD`.
@@ -578,7 +577,7 @@ fn routes() -> Vec<Route> {
             user_events::send,
         )
         .request_body::<api::notices::SendEventRequest>()
-        .response_body::<UserEvent>(),
+        .response_body::<api::notices::SentEvent>(),
         get(
             "/v1/info",
             "version, configuration, limits, encryption and counters",

@@ -372,7 +372,7 @@ async fn exchange_frames(
 }
 
 /// Connects from the same IP address that datagrams are sent from, so that firewalls and other members see one host.
-async fn connect(to: SocketAddr, source: IpAddr) -> io::Result<TcpStream> {
+pub(crate) async fn connect(to: SocketAddr, source: IpAddr) -> io::Result<TcpStream> {
     let socket = if to.is_ipv4() {
         TcpSocket::new_v4()?
     } else {

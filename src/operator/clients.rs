@@ -8,8 +8,7 @@
 //!    draining it (`turn/host`).
 //! 2. On each agent, `usable_servers` takes the voters, and drops those that are down, are unusable or have lost their
 //!    data.
-//! 3. Gossip cannot tell a stopped agent from a dead host. While a voter's agent is gone, `net/port_probes` connects to
-//!    the server's client port, so that a working server stays listed.
+//! 3. While a voter's agent is gone, its server stays listed if `core/view` finds its client port open.
 //! 4. `/v1/servers`, the event for `--on` and `dns` all show that one list.
 //!
 //! A load balancer can instead ask each host about its own server. `api/health` holds those checks, for both
@@ -20,5 +19,4 @@ pub(crate) mod endpoint;
 pub(crate) mod health;
 pub(super) mod live_servers;
 pub(super) mod own_claim;
-pub(super) mod state;
 pub(super) mod usable_servers;

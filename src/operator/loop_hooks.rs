@@ -1,11 +1,12 @@
 //! The operator's part of the event loop. It runs on the loop's task, so its results are published in step with the snapshot.
 
-use std::{sync::Arc, time::Instant};
+use std::{collections::BTreeSet, sync::Arc, time::Instant};
 
 use chronik_core::{
     bootstrap::Author,
     machine::Machine,
     membership::{ReservedTag, held_back::HeldBack},
+    node::NodeId,
     view::{Completeness, View},
     wire::EncryptionStatus,
 };
@@ -19,7 +20,11 @@ use tokio::sync::{mpsc, watch};
 
 use super::{
     backup::{state::RecoveryQuery, task::host_update::PendingUpdate},
-    clients::{own_claim::own_claim, usable_servers::UsableServers},
+    clients::{
+        live_servers,
+        own_claim::own_claim,
+        usable_servers::{self, UsableServers},
+    },
     repair::{change_events::ChangeEvents, survivor},
     state::OperatorState,
     status::{finding_log::FindingLog, report::Sources, tracker::StatusTracker},
@@ -29,6 +34,7 @@ use crate::{
     fingerprints::Secret,
     notice::Event,
     servers::{LocalServerState, PolledServerStatus},
+    services::server_list::{ServerList, ServersUnknown},
     snapshot::{AgentStartupInfo, Snapshot},
 };
 
@@ -55,7 +61,8 @@ pub(crate) enum RecoveryInput {
 pub(crate) struct Assessment {
     pub(crate) status: Status,
     pub(crate) notices: Vec<Event>,
-    /// True if the status or the list of usable servers has changed.
+    pub(crate) servers: Result<ServerList, ServersUnknown>,
+    /// True if the status has changed.
     pub(crate) has_changed: bool,
 }
 
@@ -79,13 +86,13 @@ impl LoopHooks {
         }
     }
 
-    /// Waits for an input. Returns `None` if only a new snapshot is needed. It is safe to cancel.
+    /// Waits for an input. Returns `None` if no task can send any. It is safe to cancel.
     pub(crate) async fn next_input(&mut self) -> Option<RecoveryInput> {
         tokio::select! {
             biased;
             Some(update) = self.updates.recv() => Some(RecoveryInput::Update(Box::new(update))),
             Some(query) = self.queries.recv() => Some(RecoveryInput::Query(query)),
-            () = self.servers.probes.changed() => None,
+            else => None,
         }
     }
 
@@ -238,7 +245,7 @@ impl LoopHooks {
     }
 
     /// Updates the planner's verdict to show, the status and the servers that clients can use, before `next` is
-    /// published. The notices report completed membership changes, a recovery, and any change of those servers.
+    /// published. The notices report completed membership changes and a recovery.
     pub(crate) fn assess(&mut self, next: &Snapshot, view: &View, now: Instant) -> Assessment {
         self.state
             .status
@@ -253,11 +260,10 @@ impl LoopHooks {
         };
         let status = self.status.assess(sources);
 
-        // An agent that is leaving no longer follows the others.
-        let has_new_servers = if next.leaving {
-            false
+        let servers = if live_servers::applies(sources, view) {
+            live_servers::list(view)
         } else {
-            self.servers.update(sources, view)
+            self.servers.list(sources, view)
         };
 
         let changes = self.change_events.update(
@@ -266,17 +272,18 @@ impl LoopHooks {
             next.about.started,
             now,
         );
-        let mut notices = Vec::from_iter(changes);
-        if let Some(event) = self.servers.poll_event(next, view) {
-            notices.push(event);
-        }
-        self.servers.publish(&self.state.clients);
 
         Assessment {
             status,
-            notices,
-            has_changed: self.status.has_changed || has_new_servers,
+            notices: Vec::from_iter(changes),
+            servers,
+            has_changed: self.status.has_changed,
         }
+    }
+
+    /// Returns the members whose servers work according to the last verdict.
+    pub(crate) fn confirmed_servers(&self) -> BTreeSet<NodeId> {
+        usable_servers::confirmed_servers(&self.state.repair.get())
     }
 
     pub(crate) fn log_findings(&mut self, status: &Status, now: Instant) {

@@ -7,16 +7,15 @@ use chronik_core::node::NodeId;
 use tokio::sync::watch;
 
 use super::{
-    backup::state::Backups, clients::state::Clients, cloud::state::Cloud, launch::state::Launch,
-    published::Changes, repair::state::Repair, space::state::Space, status::state::StatusInputs,
-    tls::state::Tls, turns::state::Turns,
+    backup::state::Backups, cloud::state::Cloud, launch::state::Launch, published::Changes,
+    repair::state::Repair, space::state::Space, status::state::StatusInputs, tls::state::Tls,
+    turns::state::Turns,
 };
 use crate::{handle::server_metrics::ServerMetrics, servers::PolledServerStatus};
 
 #[derive(Debug)]
 pub(crate) struct OperatorState {
     pub(super) backup: Backups,
-    pub(super) clients: Clients,
     pub(super) cloud: Cloud,
     pub(super) launch: Launch,
     pub(super) repair: Repair,
@@ -38,7 +37,6 @@ impl OperatorState {
         let changes = Changes::default();
         Self {
             backup,
-            clients: Clients::new(&changes),
             cloud: Cloud::new(&changes),
             launch: Launch::new(&changes),
             repair: Repair::new(&changes),
@@ -64,19 +62,8 @@ impl OperatorState {
         self.repair.get().verdict.index
     }
 
-    pub(crate) fn voter_list(&self) -> chronik_core::succession::VoterListReport {
-        self.status.get().voter_list.clone()
-    }
-
     pub(crate) fn is_removal_recorded(&self, node: NodeId) -> bool {
         self.repair.get().shared.history.keeps_out(node).is_some()
-    }
-
-    #[cfg(feature = "dns")]
-    pub(crate) fn usable_servers(
-        &self,
-    ) -> std::sync::Arc<crate::services::server_list::ShownServers> {
-        self.clients.servers()
     }
 
     pub(crate) fn server_metrics(&self) -> ServerMetrics {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use chronik_core::{
     membership::{Member, Membership, ReservedTag},
     node::{NodeId, NodeName},
-    view::UsableServer,
+    view::{Completeness, UsableServer, View},
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -81,12 +81,30 @@ pub(crate) enum ServersUnknown {
     Conflict,
 }
 
-/// The list as this agent shows it. Published just before each snapshot.
+/// The list as this agent shows it.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct ShownServers {
     /// The change index for long polling.
     pub(crate) index: u64,
     pub(crate) list: Result<Arc<ServerList>, ServersUnknown>,
+}
+
+impl ShownServers {
+    /// Returns the successor of this value, whose index has risen if the list has changed.
+    pub(crate) fn next(&self, mut list: Result<ServerList, ServersUnknown>, view: &View) -> Self {
+        if view.completeness == Completeness::CutOff {
+            list = list.and_then(last_known);
+        }
+
+        let list = list.map(Arc::new);
+        if list == self.list {
+            return self.clone();
+        }
+        Self {
+            index: self.index.wrapping_add(1),
+            list,
+        }
+    }
 }
 
 impl Default for ShownServers {
@@ -96,4 +114,15 @@ impl Default for ShownServers {
             list: Err(ServersUnknown::NoCluster),
         }
     }
+}
+
+/// Marks the list of an agent that is cut off, which cannot tell that no server is left.
+fn last_known(list: ServerList) -> Result<ServerList, ServersUnknown> {
+    if list.servers.is_empty() {
+        return Err(ServersUnknown::CutOff);
+    }
+    Ok(ServerList {
+        stale: true,
+        ..list
+    })
 }

@@ -142,7 +142,9 @@ def test_systemd_runs_the_script_until_it_has_the_latest_list(package, new_clust
 def test_absent_members_get_each_event_once_and_a_new_one_none(cluster):
     (faketime,) = Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1")
     shifted = f"env LD_PRELOAD={faketime} DONT_FAKE_MONOTONIC=1 FAKETIME="
-    steady = start(cluster, DEPLOYER, "--on 'member-updated=cat >>/run/noise'")
+    # Any open port shows the member that is cut off that it has lost only gossip.
+    open_port = "--metrics 0.0.0.0:7948 --endpoint metrics=:7948"
+    steady = start(cluster, DEPLOYER, f"{open_port} --on 'member-updated=cat >>/run/noise'")
     sender = start(cluster, f"{shifted}+2h {DEPLOYER}")
     restarted = start(cluster, f"{shifted}+5h {DEPLOYER}")
     cut_off = start(cluster, DEPLOYER, "--on 'member-failed=cat >>/run/noise'")
@@ -151,7 +153,8 @@ def test_absent_members_get_each_event_once_and_a_new_one_none(cluster):
     deploy(sender, payloads[0])
     wait_for_lines(cluster.hosts, payloads[:1])
 
-    cut_off.network(up=False)
+    cut_off.drop("th dport 7946")
+    cut_off.drop("th dport 7946", "output")
     eventually(lambda: alive(cut_off) == {cut_off.name})
     assert "no contact" in cut_off.run("chronik-agent event deploy lost").stderr
     restarted.kill()
@@ -165,7 +168,7 @@ def test_absent_members_get_each_event_once_and_a_new_one_none(cluster):
     new = start(cluster, f"{shifted}-3h {DEPLOYER}")
     restarted.start()
     wait_until_met([steady, restarted, new])
-    cut_off.network(up=True)
+    cut_off.check("nft delete table ip faults")
     wait_for_lines([steady, sender, restarted, cut_off], payloads)
 
     cut_off.wait_for("/v1/members", complete=True)

@@ -2,7 +2,9 @@
 
 import http.client
 import json
+import select
 import signal
+import socket
 import threading
 import time
 from contextlib import closing
@@ -97,6 +99,55 @@ def test_services_stay_listed_while_their_agents_restart(cluster, number):
     eventually(lambda: listed(observer) == {survivor.name}, 30)
 
 
+def test_announced_check_decides_while_the_agent_is_absent(cluster):
+    steady, unattended = [start_web_server(cluster) for _ in range(2)]
+    observer = start_observer(cluster)
+    wait_for_list(observer, [steady, unattended])
+    eventually(lambda: all(member["rtt_ms"] for member in observer.api("/v1/members?role=server")["members"]))
+    unattended.kill("agent")
+    wait_for_live_agents(observer, 2)
+
+    for status, expected in [(503, [steady]), (200, [steady, unattended])]:
+        add_nginx(unattended, f"server {{ listen 8080; return {status}; }}")
+        unattended.check("nginx -s reload")
+
+        wait_for_list(observer, expected)
+
+
+def test_server_without_a_check_sees_no_connection_while_its_agent_is_absent(cluster):
+    database = start_web_server(cluster, "--endpoint db=:3306")
+    observer = start_observer(cluster)
+    wait_for_list(observer, [database])
+    with open(f"/proc/{database.init}/ns/net") as file, network_namespace(file.fileno()):
+        listener = socket.create_server(("", 3306))
+
+    with listener:
+        database.kill("agent")
+        wait_for_live_agents(observer, 1)
+        consistently(lambda: listed(observer, "endpoint=db") == {database.name}, 2)
+
+        with_connections, _, _ = select.select([listener], [], [], 0)
+        assert with_connections == []
+
+    eventually(lambda: listed(observer, "endpoint=db") == set())
+
+
+def test_survivor_of_a_pair_fails_over(cluster):
+    handlers = "--on 'servers-changed=cat >>/run/lists' --on 'member-failed,user=cat >>/run/events'"
+    survivor = start_web_server(cluster, handlers)
+    other = start_web_server(cluster)
+    wait_for_list(survivor, [survivor, other])
+
+    other.network(up=False)
+
+    wait_for_list(survivor, [survivor])
+    eventually(lambda: "member-failed" in survivor.check("cat /run/events"))
+    sent = survivor.run("chronik-agent event promote")
+    assert sent.ok
+    assert "no other member responds" in sent.stderr
+    eventually(lambda: "promote" in survivor.check("cat /run/events"))
+
+
 def test_leave_withdraws_a_working_service_until_the_next_start(cluster):
     staying, leaving = [start_web_server(cluster) for _ in range(2)]
     observer = start_observer(cluster)
@@ -163,7 +214,8 @@ def test_agent_that_is_cut_off_reports_nothing_as_absent(cluster):
     assert observer.api("/v1/servers")["stale"]
     assert not observer.api("/v1/members")["complete"]
     assert "SERVFAIL" in observer.check("dig @127.0.0.1 -p 8600 new.node.chronik.internal")
-    assert "503" in observer.run("curl -sSf 127.0.0.1:7947/v1/servers/prometheus?endpoint=web").text
+    assert len(observer.api("/v1/servers/prometheus?endpoint=web")) == len(servers)
+    assert "503" in observer.run("curl -sSf '127.0.0.1:7947/v1/servers/prometheus?endpoint=web&tag=a=b'").text
 
     unblock_gossip(observer)
     observer.wait_for("/v1/members", complete=True)

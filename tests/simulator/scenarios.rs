@@ -26,3 +26,4 @@ mod scale;
 mod seed_coverage;
 mod succession;
 mod traffic_hash;
+mod usable_members;

@@ -16,6 +16,7 @@ mod process;
 pub(crate) mod record_cache;
 mod replay_attacker;
 pub(crate) mod servers;
+pub(crate) mod services;
 pub(crate) mod traffic_log;
 
 use std::{
@@ -27,6 +28,7 @@ use std::{
 use chronik_core::{
     bootstrap::NodeRecord,
     gossip::{DialError, Event, Gossip, Timing, Transmit},
+    membership::Metadata,
     node::ClusterName,
     succession::{Participation, SuccessionRecord},
     wire::Keyring,
@@ -70,6 +72,8 @@ struct SimHost {
     /// Offset of the host's wall clock from the simulation's.
     skew_ms: i64,
     has_older_gossip: bool,
+    /// What the next process announces, in place of the usual metadata.
+    metadata: Option<Metadata>,
     process: Option<SimProcess>,
     /// Number of the current process, counted over restarts.
     boot: u32,
@@ -178,6 +182,7 @@ impl Simulation {
             server: None,
             skew_ms: 0,
             has_older_gossip: false,
+            metadata: None,
             process: None,
             boot: 0,
             paused: None,

@@ -1,54 +1,85 @@
-//! Passes events to the handlers. To an agent that is cut off, all others seem to fail, so failures wait until its view
-//! is complete, and are passed on only if they still hold.
+//! Passes events to the handlers, except for the failures that `core/view/member_events` holds back.
 
-use std::collections::VecDeque;
+use std::{collections::BTreeMap, sync::Arc};
 
-use chronik_core::membership::{MemberStatus, Membership};
+use chronik_core::view::{
+    View,
+    member_events::{HandlerGate, MemberChange},
+};
 
-use super::{handler::Handler, queue::MAX_QUEUED};
-use crate::notice::{self, Event, EventKind, Subject};
+use super::handler::Handler;
+use crate::{
+    notice::{self, Event, Subject},
+    snapshot::FullSnapshot,
+};
 
 #[derive(Debug, Default)]
 pub(crate) struct Dispatcher {
     handlers: Vec<Handler>,
-    withheld: VecDeque<Event>,
+    gate: HandlerGate<Arc<Event>>,
 }
 
 impl Dispatcher {
-    pub(in crate::agent) fn new(handlers: Vec<Handler>) -> Self {
+    pub(crate) fn new(handlers: Vec<Handler>) -> Self {
         Self {
             handlers,
-            withheld: VecDeque::new(),
+            gate: HandlerGate::default(),
         }
     }
 
-    /// Handles the new events of a snapshot with this `membership`. Call it for every snapshot.
-    pub(crate) fn dispatch(
-        &mut self,
-        events: Vec<Event>,
-        membership: &Membership,
-        is_complete: bool,
-    ) {
-        if is_complete {
-            for event in std::mem::take(&mut self.withheld) {
-                if let Some(event) = confirmed_part(event, membership) {
-                    self.offer(&event);
-                }
-            }
+    /// Handles the new events of a snapshot. Call it for every snapshot.
+    pub(crate) fn dispatch(&mut self, events: Vec<Event>, snapshot: &FullSnapshot) {
+        if self.handlers.is_empty() {
+            return;
+        }
+
+        let mut released = BTreeMap::new();
+        for (_, member, event) in self.gate.release(&snapshot.membership, &snapshot.view) {
+            let (_, subjects) = released.entry(event.number).or_insert((event, Vec::new()));
+            subjects.push(Subject::of(&member));
+        }
+        for (event, subjects) in released.into_values() {
+            self.offer_part(&event, subjects);
         }
 
         for event in events {
-            let reports_absence = [notice::FAILED.kind, notice::REMOVED.kind].contains(&event.kind);
-            if is_complete || !reports_absence {
-                self.offer(&event);
-                continue;
-            }
-
-            if self.withheld.len() == MAX_QUEUED {
-                self.withheld.pop_front();
-            }
-            self.withheld.push_back(event);
+            let event = Arc::new(event);
+            let subjects = self.admitted_subjects(&event, &snapshot.view);
+            self.offer_part(&event, subjects);
         }
+    }
+
+    fn admitted_subjects(&mut self, event: &Arc<Event>, view: &View) -> Vec<Subject> {
+        let mut subjects = event.subjects.clone();
+        if let Some(change) = event.member_change() {
+            subjects.retain(|subject| {
+                event
+                    .member(subject)
+                    .is_none_or(|member| self.gate.admit(change, member, event.clone(), view))
+            });
+        }
+        subjects
+    }
+
+    /// Offers the part of `event` that is about these `subjects`. Only a failure or a removal is ever divided.
+    fn offer_part(&self, event: &Event, subjects: Vec<Subject>) {
+        if subjects.len() == event.subjects.len() {
+            return self.offer(event);
+        }
+        if subjects.is_empty() {
+            return;
+        }
+
+        let template = if event.member_change() == Some(MemberChange::Removed) {
+            &notice::REMOVED
+        } else {
+            &notice::FAILED
+        };
+        self.offer(&Event {
+            number: event.number,
+            members: event.members.clone(),
+            ..Event::new(template, (event.at, event.since), subjects, None, &[])
+        });
     }
 
     fn offer(&self, event: &Event) {
@@ -58,69 +89,56 @@ impl Dispatcher {
     }
 }
 
-/// Restricts a failure or a removal to the members that have neither returned nor turned out to have left.
-fn confirmed_part(mut event: Event, membership: &Membership) -> Option<Event> {
-    let is_refuted = |subject: &Subject| {
-        let member = subject.id.and_then(|id| membership.members.get(&id));
-        member.is_some_and(|member| member.status != MemberStatus::Failed)
-    };
-    event.subjects.retain(|subject| !is_refuted(subject));
-    if event.subjects.is_empty() {
-        return None;
-    }
-
-    let template = if event.kind == EventKind::MemberRemoved {
-        &notice::REMOVED
-    } else {
-        &notice::FAILED
-    };
-    Some(Event {
-        number: event.number,
-        members: event.members,
-        ..Event::new(template, (event.at, event.since), event.subjects, None, &[])
-    })
-}
-
 #[cfg(test)]
 mod tests {
+    use chronik_core::{
+        membership::MemberStatus,
+        view::{Completeness, UsableMember, UsableServer},
+    };
+
     use super::*;
     use crate::{config::event_hook::AnyEventHook, http::fixture};
 
-    /// To an agent that is cut off, all members seem to fail. Its view is then incomplete, and it withholds such
-    /// events.
     #[tokio::test]
-    async fn failures_wait_for_a_complete_view_and_leave_out_the_members_that_are_back() {
-        let hook_for_all_events = AnyEventHook::parse("*=cat").unwrap();
-        let handlers = Handler::all(&[hook_for_all_events]);
+    async fn agent_that_is_cut_off_withholds_a_failure_only_while_the_service_works() {
+        let handlers = Handler::all(&[AnyEventHook::parse("*=cat").unwrap()]);
         let mut dispatcher = Dispatcher::new(handlers.clone());
 
-        // Of the three members, only node-2 is still failed.
-        let snapshot = fixture::snapshot(0);
-        let members = &snapshot.membership.members;
-        let status_of_node = |number| members[&fixture::id(number)].status;
-        assert_eq!(status_of_node(1), MemberStatus::Alive);
-        assert_eq!(status_of_node(2), MemberStatus::Failed);
-        assert_eq!(status_of_node(3), MemberStatus::Suspect);
+        let mut public = fixture::snapshot(0);
+        let members = &mut Arc::make_mut(&mut public.membership).members;
+        members.get_mut(&fixture::id(3)).unwrap().status = MemberStatus::Failed;
+        let [serving, dead] = [2, 3].map(|number| members[&fixture::id(number)].clone());
 
-        let everyone = members.values().map(Subject::of).collect();
-        let times = (snapshot.taken, snapshot.taken);
-        let everyone_failed = Event::new(&notice::FAILED, times, everyone, None, &[]);
-
-        let is_view_complete = false;
-        dispatcher.dispatch(
-            vec![everyone_failed],
-            &snapshot.membership,
-            is_view_complete,
+        let subjects = vec![Subject::of(&serving), Subject::of(&dead)];
+        let mut both_failed = Event::new(
+            &notice::FAILED,
+            (public.taken, public.taken),
+            subjects,
+            None,
+            &[],
         );
-        assert!(
-            handlers[0].queue.borrow().is_empty(),
-            "the event is withheld"
-        );
+        both_failed.attach_members(&public.membership, &public.membership);
 
-        // No new event arrives, so the handler receives the withheld one, reduced to the member that is still failed.
-        let is_view_complete = true;
-        dispatcher.dispatch(vec![], &snapshot.membership, is_view_complete);
-        let delivered = handlers[0].next_batch().await;
-        assert_eq!(delivered[0].sentence, "node-2 failed");
+        let listed = UsableMember {
+            role: serving.role,
+            is_draining: false,
+            server: UsableServer::of(&serving, None).into(),
+        };
+        let cut_off = |members| {
+            Arc::new(View {
+                completeness: Completeness::CutOff,
+                members,
+                ..View::default()
+            })
+        };
+        let mut snapshot = FullSnapshot::new(public.into());
+
+        snapshot.view = cut_off(vec![listed]);
+        dispatcher.dispatch(vec![both_failed], &snapshot);
+        assert_eq!(handlers[0].next_batch().await[0].sentence, "node-3 failed");
+
+        snapshot.view = cut_off(Vec::new());
+        dispatcher.dispatch(Vec::new(), &snapshot);
+        assert_eq!(handlers[0].next_batch().await[0].sentence, "node-2 failed");
     }
 }

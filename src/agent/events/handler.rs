@@ -107,7 +107,7 @@ impl Handler {
     }
 
     /// Waits for the events of the next run. Cancelling it loses none.
-    async fn next_batch(&self) -> Vec<Event> {
+    pub(super) async fn next_batch(&self) -> Vec<Event> {
         let mut changes = self.queue.subscribe();
         changes.wait_for(|queue| !queue.is_empty()).await.ok();
 

@@ -9,9 +9,10 @@ use std::{
 
 use chronik_core::{
     bootstrap::{ClusterId, Decision, Reason},
-    membership::{Member, MemberStatus, Membership, ReservedTag},
-    node::{NodeId, TagKey},
+    membership::{MemberStatus, Membership},
+    node::NodeId,
     quorum::{Missing, Quorum, QuorumStatus},
+    view::member_events::{self, MemberChange},
 };
 use chronik_rules::status::{Advice, Code, Problem, Progress, ServerStatus, Status, Task};
 
@@ -213,7 +214,7 @@ impl SnapshotDiffer {
 
         // Changes to the members and the quorum are only noted here, and reported once they have settled.
         let have_members_changed = last.membership.index != next.membership.index
-            && !MemberStatusChanges::between(&last.membership, &next.membership, next.about.id)
+            && !member_events::between(&last.membership, &next.membership, next.about.id)
                 .is_empty();
         // This is the number of working voters if the servers have a quorum although too few of their agents are alive.
         let hidden = hidden_quorum(&next.quorum, status);
@@ -295,6 +296,7 @@ impl SnapshotDiffer {
                 notices.push(Event::new(&template, times, subjects, None, &[]));
             }
         }
+        notices.sort_by_key(Event::member_change);
         for notice in &mut notices {
             notice.attach_members(&next.membership, &before);
         }
@@ -572,79 +574,34 @@ fn is_established(snapshot: &Snapshot) -> bool {
 }
 
 impl MemberStatusChanges {
-    /// Sorts the differences between two member lists into the groups for which notices are logged. `joined`, `left`
-    /// and `failed` never include the local node `me`, but `updated` may. A member can be in `updated` as well as in
-    /// one of those three.
+    /// Sorts the differences between two member lists into the groups for which notices are logged.
     fn between(before: &Membership, after: &Membership, me: NodeId) -> Self {
         let mut changed = Self::default();
-        for member in after.members.values().filter(|member| member.id != me) {
-            // A member has a new status if it is active and is new, back or restarted, or if it has newly failed or
-            // left. A change between alive and suspect does not count, and neither does a member that had already
-            // failed or left when it was first seen.
-            if !has_new_status(before.members.get(&member.id), member) {
-                continue;
-            }
-
-            // A restart is reported as a join. A suspect is still an active member.
-            let list = match member.status {
-                MemberStatus::Alive | MemberStatus::Suspect => &mut changed.joined,
-                MemberStatus::Failed => &mut changed.failed,
-                MemberStatus::Left => &mut changed.left,
+        for (change, member) in member_events::between(before, after, me) {
+            // A member that has a successor departs before gossip says so.
+            let (list, status) = match change {
+                MemberChange::Left => (&mut changed.left, MemberStatus::Left),
+                MemberChange::Failed => (&mut changed.failed, MemberStatus::Failed),
+                MemberChange::Removed => (&mut changed.removed, member.status),
+                MemberChange::Joined => (&mut changed.joined, member.status),
+                MemberChange::Updated => (&mut changed.updated, member.status),
             };
-            list.push(Subject::of(member));
+            list.push(Subject {
+                status: Some(status),
+                ..Subject::of(member)
+            });
 
-            // `member.since` is the time of its last change of status. The notices are dated to the earliest one.
-            if changed.since.is_none_or(|earliest| member.since < earliest) {
+            // The notices are dated to the earliest change of status.
+            let has_new_status = before
+                .members
+                .get(&member.id)
+                .is_none_or(|known| known.since != member.since);
+            if has_new_status && changed.since.is_none_or(|earliest| member.since < earliest) {
                 changed.since = Some(member.since);
-            }
-        }
-
-        // A member is updated if its endpoints, its visible tags or its endpoint checks have changed without a restart.
-        // It is removed if gossip no longer lists it at all. Neither sets `since`.
-        for known in before.members.values() {
-            match after.members.get(&known.id) {
-                Some(member) if is_updated(known, member) => {
-                    changed.updated.push(Subject::of(member))
-                }
-                Some(_) => {}
-                None => changed.removed.push(Subject::of(known)),
             }
         }
         changed
     }
-
-    fn is_empty(&self) -> bool {
-        self.since.is_none() && self.updated.is_empty() && self.removed.is_empty()
-    }
-}
-
-/// Returns true if `member` has joined, restarted, left or failed since its earlier entry `before`.
-fn has_new_status(before: Option<&Member>, member: &Member) -> bool {
-    let Some(before) = before else {
-        // Ignore a member that had already failed or left when this node first learned of it.
-        return member.status.is_active();
-    };
-
-    if member.status.is_active() {
-        !before.status.is_active() || before.epoch != member.epoch
-    } else {
-        before.status != member.status
-    }
-}
-
-/// Returns true if a member has changed what it offers to clients. A restart is reported as a join instead.
-fn is_updated(before: &Member, after: &Member) -> bool {
-    fn visible_tags(member: &Member) -> impl Iterator<Item = (&TagKey, &String)> {
-        let is_visible = |key: &TagKey| {
-            !ReservedTag::is_internal(key) || key.as_str() == ReservedTag::Checks.name()
-        };
-        member.tags.iter().filter(move |(key, _)| is_visible(key))
-    }
-
-    if before.epoch != after.epoch || Arc::ptr_eq(&before.metadata, &after.metadata) {
-        return false;
-    }
-    before.endpoints != after.endpoints || !visible_tags(before).eq(visible_tags(after))
 }
 
 /// Describes a missing voter for a notice. The remark follows its name in the text, and is empty if its agent has

@@ -3,14 +3,13 @@
 use clap::Args;
 
 use crate::{
-    api::notices::SendEventRequest,
+    api::notices::{SendEventRequest, SentEvent},
     cli::{
         api_flags::ApiFlags,
         client::ClientError,
         error::CliError,
         output::{Outcome, Output},
     },
-    user_event::UserEvent,
 };
 
 /// Send a user event to all agents
@@ -35,8 +34,11 @@ pub(crate) async fn run(args: EventArgs, output: &mut Output<'_>) -> Result<Outc
     };
 
     let response = client.post("/v1/events", &request).await;
-    let event: UserEvent = response.map_err(explain_old_agent)?;
+    let SentEvent { event, warning } = response.map_err(explain_old_agent)?;
     writeln!(output.out, "sent the event {}", event.name)?;
+    if let Some(warning) = warning {
+        writeln!(output.err, "warning: {warning}")?;
+    }
     Ok(Outcome::Done)
 }
 

@@ -16,7 +16,7 @@ pub const MAX_PATH_LEN: usize = 128;
 /// The checks that differ from a connection to the endpoint's port, which is assumed for all others.
 pub type AnnouncedChecks = BTreeMap<EndpointName, AnnouncedCheck>;
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AnnouncedCheck {
     /// The port to check, if it is not that of the endpoint.
     pub port: Option<NonZeroU16>,

@@ -17,15 +17,17 @@ pub enum Completeness {
     /// The agent has started, and has yet to meet the members that it expects.
     #[default]
     Joining,
-    /// The agent has lost contact with the others, and has only the last known members.
+    /// The agent has lost contact with the others, and knows only what its own probes show.
     CutOff,
     Complete,
 }
 
-/// The members that clients can use. Published just before each snapshot, and replaced only if it changes.
+/// The members that clients can use. It is part of each snapshot, and replaced only if it changes.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct View {
     pub completeness: Completeness,
+    /// True if the agent is cut off, and no other host shows a sign of life. It must then act alone.
+    pub is_sole_survivor: bool,
     /// The live members, and those whose services have outlived their agents, sorted by name.
     pub members: Vec<UsableMember>,
 }
@@ -34,6 +36,10 @@ impl View {
     /// Returns false if no answer may say that something does not exist.
     pub fn is_complete(&self) -> bool {
         self.completeness == Completeness::Complete
+    }
+
+    pub fn member(&self, id: NodeId) -> Option<&UsableMember> {
+        self.members.iter().find(|member| member.id == id)
     }
 
     /// Returns `None` while the agent joins, because a part of the list would make clients drop the rest.

@@ -1,6 +1,6 @@
 //! Handles `GET /v1/members`, which lists the members, optionally filtered by status, role, tag and datacenter.
 
-use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
+use std::{collections::BTreeMap, net::SocketAddr};
 
 use axum::{
     extract::State,
@@ -21,7 +21,7 @@ use crate::{
         response::{IndexedResponse, age, json::json, problem::Problem},
         state::Api,
     },
-    snapshot::{MemberVersions, Snapshot},
+    snapshot::{FullSnapshot, MemberVersions, Snapshot},
 };
 
 /// Handles `GET /v1/members`. A long poll first waits for a change. Only the unfiltered list is cached.
@@ -32,16 +32,16 @@ pub(crate) async fn get(
 ) -> Result<Response, Problem> {
     let query = Query::parse(&uri, &["status", "role", "tag", "datacenter"])?;
     let filter = Filter::from_query(&query)?;
-    let index = |snapshot: &Snapshot| snapshot.membership.index;
-    let snapshot = api.snapshot(&query, index).await?;
+    let index = |snapshot: &FullSnapshot| snapshot.membership.index;
+    let snapshot = api.full_snapshot(&query, index).await?;
 
     let body = if filter.is_empty() {
         cached_body(&api, &snapshot)
     } else {
         json(&members(
             &snapshot,
-            &api.handle.view(),
-            &versions(&api),
+            &snapshot.view,
+            &snapshot.versions,
             &filter,
         ))
     };
@@ -49,26 +49,21 @@ pub(crate) async fn get(
 }
 
 /// Returns the unfiltered JSON body of `GET /v1/members`, cached until the agent next publishes its state.
-pub(crate) fn cached_body(api: &Api, snapshot: &Arc<Snapshot>) -> Bytes {
+pub(crate) fn cached_body(api: &Api, snapshot: &FullSnapshot) -> Bytes {
     let render = || {
         json(&members(
             snapshot,
-            &api.handle.view(),
-            &versions(api),
+            &snapshot.view,
+            &snapshot.versions,
             &Filter::default(),
         ))
     };
     api.shared
         .response_cache
-        .entry(snapshot)
+        .entry(&snapshot.public)
         .members
         .get_or_init(render)
         .clone()
-}
-
-/// Returns the members' agent versions, which are at least as recent as any published member list.
-pub(crate) fn versions(api: &Api) -> Arc<MemberVersions> {
-    api.handle.channels.versions.borrow().clone()
 }
 
 /// Converts the given gossip members to their API form.

@@ -1,7 +1,5 @@
 //! Handles `GET /v1/quorum`, which returns this agent's view of the quorum.
 
-use std::sync::Arc;
-
 use axum::{
     extract::State,
     http::{HeaderMap, Uri},
@@ -16,7 +14,7 @@ use crate::{
         response::{IndexedResponse, json::json, problem::Problem},
         state::Api,
     },
-    snapshot::Snapshot,
+    snapshot::{FullSnapshot, Snapshot},
 };
 
 pub(crate) async fn get(
@@ -25,18 +23,18 @@ pub(crate) async fn get(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let query = Query::parse(&uri, &[])?;
-    let index = |snapshot: &Snapshot| snapshot.quorum.index;
-    let snapshot = api.snapshot(&query, index).await?;
+    let index = |snapshot: &FullSnapshot| snapshot.quorum.index;
+    let snapshot = api.full_snapshot(&query, index).await?;
     let body = cached_body(&api, &snapshot);
     // A voter can move to another zone without changing the index.
     Ok(IndexedResponse::with_content_etag(index(&snapshot), body).to_response(&headers))
 }
 
 /// Returns the JSON body of `GET /v1/quorum`, cached until the agent next publishes its state.
-pub(crate) fn cached_body(api: &Api, snapshot: &Arc<Snapshot>) -> Bytes {
+pub(crate) fn cached_body(api: &Api, snapshot: &FullSnapshot) -> Bytes {
     let render = || {
         let failure_domains = failure_domains::of(snapshot);
-        let report = api.handle.voter_list();
+        let report = &snapshot.voter_list;
         json(&failure_domains::QuorumResponse {
             quorum: quorum(snapshot),
             voter_source: report.source,
@@ -46,7 +44,11 @@ pub(crate) fn cached_body(api: &Api, snapshot: &Arc<Snapshot>) -> Bytes {
         })
     };
     let cache = &api.shared.response_cache;
-    cache.entry(snapshot).quorum.get_or_init(render).clone()
+    cache
+        .entry(&snapshot.public)
+        .quorum
+        .get_or_init(render)
+        .clone()
 }
 
 fn voter_list(snapshot: &Snapshot) -> Vec<failure_domains::QuorumVoter> {

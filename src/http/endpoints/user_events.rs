@@ -11,7 +11,7 @@ use axum::{
 
 use super::drain::wait_for_contact;
 use crate::{
-    api::notices::SendEventRequest,
+    api::notices::{SendEventRequest, SentEvent},
     handle::user_event_link::SendRefused,
     http::{
         request::body::read_json,
@@ -39,7 +39,11 @@ pub(crate) async fn send(
     let SendEventRequest { name, payload } = read_json(&headers, body, BODY_HINT).await?;
     user_event::check(&name, &payload).map_err(|error| Problem::bad_request(error.to_string()))?;
 
-    let contact = api.handle.wait_for(|_| api.handle.view().is_complete());
+    // The survivor of a pair must still act. If it is only cut off, the others get the event when contact returns.
+    let is_sole_survivor = || api.handle.view().is_sole_survivor;
+    let contact = api
+        .handle
+        .wait_for(|_| api.handle.view().is_complete() || is_sole_survivor());
     if tokio::time::timeout(CONTACT_TIMEOUT, contact)
         .await
         .is_err()
@@ -51,6 +55,14 @@ pub(crate) async fn send(
     let sending = api.handle.channels.user_events.send(name, payload);
     let event = sending.await.map_err(|refused| refusal(&refused))?;
 
+    if is_sole_survivor() {
+        let response = SentEvent {
+            event,
+            warning: Some(NOT_SPREAD.to_owned()),
+        };
+        return Ok(ok_response(json(&response)));
+    }
+
     // A loss of contact takes some seconds to show in the view.
     let contact = wait_for_contact(&api.handle, sent_at);
     if tokio::time::timeout(CONTACT_TIMEOUT, contact)
@@ -59,7 +71,10 @@ pub(crate) async fn send(
     {
         return Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, NOT_SPREAD));
     }
-    Ok(ok_response(json(&event)))
+    Ok(ok_response(json(&SentEvent {
+        event,
+        warning: None,
+    })))
 }
 
 fn refusal(refused: &SendRefused) -> Problem {

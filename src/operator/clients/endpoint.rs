@@ -22,6 +22,7 @@ use crate::{
         state::Api,
     },
     services::server_list::{ServerList, ServersUnknown},
+    snapshot::FullSnapshot,
 };
 
 pub(crate) async fn get(
@@ -30,7 +31,8 @@ pub(crate) async fn get(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let query = Query::parse(&uri, &["tag", "endpoint"])?;
-    let (index, list) = wait_for_list(&api, &query).await?;
+    let (snapshot, list) = wait_for_list(&api, &query).await?;
+    let index = snapshot.servers.index;
 
     let body = json(&Servers { index, list });
     Ok(IndexedResponse::with_content_etag(index, body).to_response(&headers))
@@ -51,13 +53,8 @@ pub(crate) async fn prometheus(
         ));
     }
 
-    let (index, list) = wait_for_list(&api, &query).await?;
-    // This format cannot mark a list as stale, and Prometheus keeps its targets after an error.
-    if api.handle.view().completeness == Completeness::CutOff {
-        return Err(unavailable(ServersUnknown::CutOff));
-    }
-
-    let snapshot = api.handle.snapshot();
+    let (snapshot, list) = wait_for_list(&api, &query).await?;
+    let index = snapshot.servers.index;
     if list.servers.is_empty()
         && let Some(endpoint) = &endpoint
     {
@@ -114,16 +111,19 @@ fn parse_port(text: &str) -> Result<NonZeroU16, Problem> {
     text.parse().map_err(invalid)
 }
 
-/// Returns the change index and the servers that match the query, after waiting for a change if it is a long poll.
-async fn wait_for_list(api: &Api, query: &Query) -> Result<(u64, ServerList), Problem> {
+/// Returns a snapshot and its servers that match the query, after waiting for a change if it is a long poll.
+async fn wait_for_list(
+    api: &Api,
+    query: &Query,
+) -> Result<(Arc<FullSnapshot>, ServerList), Problem> {
     let tags = RequiredTag::all_in(query)?;
     let endpoint = parse_endpoint(query)?;
     api.handle.channels.has_clients.send_replace(true);
 
-    let clients = &api.handle.operator.clients;
-    api.snapshot(query, |_| clients.servers().index).await?;
-    let shown = clients.servers();
-    let mut list = Arc::unwrap_or_clone(shown.list.clone().map_err(unavailable)?);
+    let snapshot = api
+        .full_snapshot(query, |snapshot| snapshot.servers.index)
+        .await?;
+    let mut list = Arc::unwrap_or_clone(snapshot.servers.list.clone().map_err(unavailable)?);
 
     list.servers
         .retain(|server| tags.iter().all(|tag| tag.is_in(&server.tags)));
@@ -132,10 +132,10 @@ async fn wait_for_list(api: &Api, query: &Query) -> Result<(u64, ServerList), Pr
             .retain(|server| server.endpoints.contains_key(endpoint));
     }
 
-    if list.servers.is_empty() && api.handle.view().completeness == Completeness::CutOff {
+    if list.servers.is_empty() && snapshot.view.completeness == Completeness::CutOff {
         return Err(unavailable(ServersUnknown::CutOff));
     }
-    Ok((shown.index, list))
+    Ok((snapshot, list))
 }
 
 fn unavailable(why: ServersUnknown) -> Problem {

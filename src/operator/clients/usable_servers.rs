@@ -1,10 +1,10 @@
-//! Works out which servers clients should use, by the rules in `docs/how-to/clients.md`.
+//! Adds the servers' own state to the view, by the rules in `docs/how-to/clients.md`.
 //!
-//! A server whose agent is gone stays while it accepts connections or a verdict finds it current, and also if the list
-//! would otherwise be empty.
+//! A server whose agent is gone stays while the view has its client port or a verdict finds it current, and also if the
+//! list would otherwise be empty.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -14,19 +14,14 @@ use chronik_core::{
     membership::{Member, MemberStatus},
     node::{NodeId, Role},
     quorum::QuorumStatus,
-    view::{Completeness, UsableServer, View, check_results},
+    view::{UsableServer, View, check_results},
 };
 use chronik_rules::planner::{MemberState, MemberVerdict};
 
-use super::{live_servers, state::Clients};
 use crate::{
-    net::port_probes::{Port, PortProbes, PortState, PortStates, on_host_of},
-    notice::{self, Event, Subject},
-    operator::status::report::Sources,
+    operator::{repair::state::RepairState, status::report::Sources},
     servers::EndpointRole,
-    services::server_list::{
-        ServerClaim, ServerList, ServersUnknown, ShownServers, claimed_leader,
-    },
+    services::server_list::{ServerClaim, ServerList, ServersUnknown, claimed_leader},
     snapshot::Snapshot,
 };
 
@@ -37,13 +32,6 @@ const RESTART_WINDOW: Duration = Duration::from_secs(30);
 /// Time after an agent's end from which a verdict proves that its server outlived it. A dead member can count as
 /// current until it has stalled, which takes eight seconds and two polls.
 const OUTLIVED_AFTER: Duration = Duration::from_secs(15);
-/// Time for which an open port keeps a server listed while there is no verdict, which would reveal that it hangs.
-const PROBE_ONLY_TIME: Duration = Duration::from_secs(120);
-/// The longest interval between two probes of a server, which may log each.
-const PROBE_INTERVAL: Duration = Duration::from_secs(5);
-/// A longer list is reported at most once per [`EVENT_INTERVAL`], because each event has the whole list.
-const LONG_LIST: usize = 100;
-const EVENT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The latest evidence about a voter's server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,104 +40,23 @@ enum Evidence {
     UsableAt(Instant),
 }
 
-/// Keeps the published list current.
+/// What is known about the servers of the voters.
 #[derive(Debug, Default)]
 pub(crate) struct UsableServers {
-    pub(crate) shown: ShownServers,
-    pub(crate) probes: PortProbes,
-    ports: PortStates,
     evidence: BTreeMap<NodeId, Evidence>,
     /// The last time at which any server was known to be usable.
     confirmed_at: Option<Instant>,
-    /// The list in the latest event.
-    reported: Option<Arc<ServerList>>,
-    reported_at: Option<Instant>,
+    /// The leader in the last list.
+    leader: Option<NodeId>,
 }
 
 impl UsableServers {
-    /// Updates the list, and returns true if it has changed.
-    pub(crate) fn update(&mut self, sources: Sources<'_>, view: &View) -> bool {
-        let mut list = if live_servers::applies(sources, view) {
-            live_servers::list(view)
-        } else {
-            self.list(sources)
-        };
-        if view.completeness == Completeness::CutOff {
-            list = list.and_then(last_known);
-        }
-
-        let list = list.map(Arc::new);
-        let has_changed = self.shown.list != list;
-
-        let mut index = self.shown.index.max(sources.snapshot.about.index_base());
-        if has_changed {
-            index = index.wrapping_add(1);
-        }
-        self.shown = ShownServers { index, list };
-        has_changed
-    }
-
-    /// Returns an event for the first known list, and whenever the servers differ from those in the last event. There
-    /// is none while the list is unknown or the view is incomplete.
-    pub(crate) fn poll_event(&mut self, snapshot: &Snapshot, view: &View) -> Option<Event> {
-        let list = self.shown.list.clone().ok()?;
-        let is_reported = self
-            .reported
-            .as_ref()
-            .is_some_and(|before| before.servers == list.servers);
-        let is_too_soon = list.servers.len() > LONG_LIST
-            && self
-                .reported_at
-                .is_some_and(|at| snapshot.taken < at + EVENT_INTERVAL);
-        if is_reported || is_too_soon || !view.is_complete() {
-            return None;
-        }
-
-        let before = self.reported.replace(list.clone());
-        self.reported_at = Some(snapshot.taken);
-
-        let subjects = list.servers.iter().map(|server| {
-            let agent = snapshot.membership.members.get(&server.id);
-            Subject {
-                id: Some(server.id),
-                name: server.name.to_string(),
-                addr: agent.map(|agent| agent.addr),
-                status: agent.map(|agent| agent.status),
-                remark: if server.leader { "leader" } else { "" },
-            }
-        });
-        let template = if list.servers.is_empty() {
-            notice::NO_SERVERS
-        } else {
-            notice::SERVERS_CHANGED
-        };
-
-        let event = Event::new(
-            &template,
-            (snapshot.taken, snapshot.taken),
-            subjects.collect(),
-            None,
-            &[],
-        );
-
-        // Handlers need every change. The log has other notices for members and missing voters, and each election
-        // changes the list twice.
-        let is_routine = snapshot.has_only_agents()
-            || before.is_some_and(|before| is_routine_change(&before, &list, snapshot));
-        let level = if is_routine {
-            tracing::Level::DEBUG
-        } else {
-            event.level
-        };
-        Some(Event {
-            servers: Some(list),
-            level,
-            ..event
-        })
-    }
-
-    /// Updates the evidence and the probes, and returns the servers that clients should use now.
-    fn list(&mut self, sources: Sources<'_>) -> Result<ServerList, ServersUnknown> {
+    /// Updates the evidence, and returns the servers that clients should use now.
+    pub(crate) fn list(
+        &mut self,
+        sources: Sources<'_>,
+        view: &View,
+    ) -> Result<ServerList, ServersUnknown> {
         let snapshot = sources.snapshot;
         if snapshot.quorum.status == QuorumStatus::Conflict {
             return Err(ServersUnknown::Conflict);
@@ -168,7 +75,10 @@ impl UsableServers {
             return Err(ServersUnknown::NoContact);
         }
 
-        self.update_evidence(&agents, sources);
+        self.evidence = agents
+            .iter()
+            .filter_map(|agent| Some((agent.id, self.judge(agent, sources, view)?)))
+            .collect();
         let usable_now = Evidence::UsableAt(snapshot.taken);
         let is_confirmed = self
             .evidence
@@ -186,12 +96,14 @@ impl UsableServers {
             RESTART_WINDOW
         };
         let leader =
-            leader(sources, &agents).or_else(|| self.leader_without_agent(sources, &agents));
+            leader(sources, &agents).or_else(|| self.leader_without_agent(sources, &agents, view));
         let mut servers: Vec<_> = agents
             .iter()
-            .filter(|agent| self.was_usable_last(agent.id, slack) || self.outlives(agent, sources))
+            .filter(|agent| {
+                self.was_usable_last(agent.id, slack) || self.outlives(agent, sources, view)
+            })
             .filter(|agent| !check_results::is_draining(agent))
-            .map(|agent| Arc::new(UsableServer::of(agent, leader)))
+            .map(|agent| describe(agent, leader, view))
             .collect();
 
         // An empty list needs evidence about every voter.
@@ -201,28 +113,13 @@ impl UsableServers {
 
         servers.sort_by(|one, other| (&one.name, one.id).cmp(&(&other.name, other.id)));
         let listed_leader = servers.iter().find(|server| server.leader);
+        self.leader = listed_leader.map(|server| server.id);
         let is_unconfirmed = !is_confirmed && !servers.is_empty();
         Ok(ServerList {
             leader: listed_leader.map(|server| server.name.clone()),
             stale: snapshot.quorum.stale || is_unconfirmed,
             servers,
         })
-    }
-
-    /// Judges the server of each agent, and probes those that were usable but whose agents are not alive.
-    fn update_evidence(&mut self, agents: &[&Member], sources: Sources<'_>) {
-        self.evidence = agents
-            .iter()
-            .filter_map(|agent| Some((agent.id, self.judge(agent, sources)?)))
-            .collect();
-
-        let unattended = agents.iter().copied().filter(|agent| {
-            let was_usable = matches!(self.evidence.get(&agent.id), Some(Evidence::UsableAt(_)));
-            agent.status != MemberStatus::Alive && was_usable
-        });
-        let wanted = unattended
-            .filter_map(|agent| Some((client_port(agent)?, agent.rtt.unwrap_or_default())));
-        self.ports = self.probes.watch(wanted.collect(), PROBE_INTERVAL);
     }
 
     /// Returns true if the agent's server was usable within `slack` of the last time at which any server was.
@@ -234,30 +131,28 @@ impl UsableServers {
             .is_none_or(|confirmed_at| *at + slack >= confirmed_at)
     }
 
-    pub(crate) fn publish(&self, clients: &Clients) {
-        clients
-            .servers
-            .update(|published| published.clone_from(&self.shown));
-    }
-
-    /// Returns true if the server has accepted connections since its agent went, and no verdict finds fault with it.
-    fn outlives(&self, agent: &Member, sources: Sources<'_>) -> bool {
-        let state = client_port(agent).and_then(|port| self.ports.get(&port));
-        if !matches!(state, Some(PortState::Pending | PortState::Open)) {
+    /// Returns true if the view keeps a server that was usable when its agent went, and no verdict finds fault with it.
+    fn outlives(&self, agent: &Member, sources: Sources<'_>, view: &View) -> bool {
+        let was_usable = matches!(self.evidence.get(&agent.id), Some(Evidence::UsableAt(_)));
+        if !was_usable
+            || agent.status == MemberStatus::Alive
+            || !has_usable_client_port(agent, view)
+        {
             return false;
         }
 
         let verdict = sources.repair.verdict.current.as_ref();
         let member = verdict.and_then(|(verdict, _)| verdict.member(agent.id));
-        match member.map(|member| member.state) {
-            Some(MemberState::Behind | MemberState::Stalled | MemberState::Down) => false,
-            Some(MemberState::Current | MemberState::Unverified | MemberState::Unknown) => true,
-            None => sources.snapshot.taken < agent.since + PROBE_ONLY_TIME,
-        }
+        !member.is_some_and(has_fault)
     }
 
     /// Returns the leader if only its agent is gone. Its last claim stands until another agent gives a verdict.
-    fn leader_without_agent(&self, sources: Sources<'_>, agents: &[&Member]) -> Option<NodeId> {
+    fn leader_without_agent(
+        &self,
+        sources: Sources<'_>,
+        agents: &[&Member],
+        view: &View,
+    ) -> Option<NodeId> {
         let id = if let Some((verdict, _)) = &sources.repair.verdict.current {
             verdict
                 .members
@@ -273,31 +168,30 @@ impl UsableServers {
             if !is_confirmed {
                 return None;
             }
-            let last_list = self.shown.list.as_ref().ok()?;
-            last_list.servers.iter().find(|server| server.leader)?.id
+            self.leader?
         };
 
         let is_running = agents
             .iter()
-            .any(|agent| agent.id == id && self.outlives(agent, sources));
+            .any(|agent| agent.id == id && self.outlives(agent, sources, view));
         is_running.then_some(id)
     }
 
     /// Returns the latest evidence about the agent's server: from the agent itself while it responds, and otherwise
     /// from a later verdict or from before.
-    fn judge(&self, agent: &Member, sources: Sources<'_>) -> Option<Evidence> {
+    fn judge(&self, agent: &Member, sources: Sources<'_>, view: &View) -> Option<Evidence> {
         let before = self.evidence.get(&agent.id).copied();
         let usable = Evidence::UsableAt(sources.snapshot.taken);
 
         let quorum = &sources.snapshot.quorum;
-        // A suspect agent counts as gone only if an up-to-date quorum status lists its voter as missing.
+        // A suspect agent counts as gone if an up-to-date quorum status lists its voter as missing, or the view lacks it.
         let is_unresponsive = agent.status == MemberStatus::Suspect
             && !quorum.stale
             && quorum
                 .missing
                 .iter()
                 .any(|voter| voter.id == Some(agent.id));
-        if !agent.status.is_active() || is_unresponsive {
+        if !agent.status.is_active() || is_unresponsive || view.member(agent.id).is_none() {
             return match later_verdict(agent, sources).map(|member| member.state) {
                 Some(MemberState::Current) => Some(usable),
                 Some(MemberState::Behind | MemberState::Stalled | MemberState::Down) => {
@@ -333,37 +227,52 @@ impl UsableServers {
     }
 }
 
-/// Marks the list of an agent that is cut off, which cannot tell that no server is left.
-fn last_known(list: ServerList) -> Result<ServerList, ServersUnknown> {
-    if list.servers.is_empty() {
-        return Err(ServersUnknown::CutOff);
-    }
-    Ok(ServerList {
-        stale: true,
-        ..list
-    })
-}
+/// Returns true if the view has the server's client port. A driver without a `client` endpoint has that port first.
+fn has_usable_client_port(agent: &Member, view: &View) -> bool {
+    let first = agent.endpoints.values().next().map(String::as_str);
+    let client = EndpointRole::Client.address(&agent.endpoints).or(first);
 
-/// Returns the client port at the agent's own address. A driver without a `client` endpoint has that port first.
-fn client_port(agent: &Member) -> Option<Port> {
-    let endpoints = &agent.endpoints;
-    let first = endpoints.values().next().map(String::as_str);
-    let endpoint = EndpointRole::Client.address(endpoints).or(first)?;
-    Some((agent.id, on_host_of(agent.addr, endpoint)?))
-}
-
-/// Returns true if neither list is empty, and every server that is no longer listed is a missing voter.
-fn is_routine_change(before: &ServerList, after: &ServerList, snapshot: &Snapshot) -> bool {
-    if before.servers.is_empty() || after.servers.is_empty() {
+    let Some(usable) = view.member(agent.id) else {
         return false;
-    }
-
-    let missing = &snapshot.quorum.missing;
-    let is_explained = |old: &Arc<UsableServer>| {
-        let is_still_listed = after.servers.iter().any(|server| server.id == old.id);
-        is_still_listed || missing.iter().any(|voter| voter.id == Some(old.id))
     };
-    before.servers.iter().all(is_explained)
+    usable
+        .endpoints
+        .values()
+        .any(|endpoint| Some(endpoint.as_str()) == client)
+}
+
+/// Describes a server without the endpoints whose checks fail during its agent's absence. The others stay, because a
+/// port for peers is often closed to clients.
+fn describe(agent: &Member, leader: Option<NodeId>, view: &View) -> Arc<UsableServer> {
+    let mut server = UsableServer::of(agent, leader);
+    if let Some(usable) = view.member(agent.id) {
+        let checks = check_results::results_of(agent);
+        server
+            .endpoints
+            .retain(|name, _| !checks.contains_key(name) || usable.endpoints.contains_key(name));
+        server.has_failing_check = usable.has_failing_check;
+    }
+    Arc::new(server)
+}
+
+/// Returns the members that the current verdict covers without finding a fault.
+pub(crate) fn confirmed_servers(repair: &RepairState) -> BTreeSet<NodeId> {
+    let members = repair
+        .verdict
+        .current
+        .iter()
+        .flat_map(|(verdict, _)| &verdict.members);
+    members
+        .filter(|member| !has_fault(member))
+        .filter_map(|member| member.node)
+        .collect()
+}
+
+fn has_fault(member: &MemberVerdict) -> bool {
+    match member.state {
+        MemberState::Behind | MemberState::Stalled | MemberState::Down => true,
+        MemberState::Current | MemberState::Unverified | MemberState::Unknown => false,
+    }
 }
 
 /// Returns the voter's agent, once its metadata has arrived.

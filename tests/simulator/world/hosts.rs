@@ -78,7 +78,7 @@ impl Simulation {
             addr: host.addr,
             epoch,
             former,
-            metadata,
+            metadata: host.metadata.clone().unwrap_or(metadata),
             cached: host.discovery.cached.keys().copied().collect(),
             encryption: self.keyring.clone().map(|keyring| Encryption {
                 keyring,

@@ -413,6 +413,10 @@ impl Link {
             || self.validator.is_validated(to)
     }
 
+    pub(crate) fn is_validated(&self, addr: SocketAddr) -> bool {
+        self.validator.is_validated(addr)
+    }
+
     /// Marks a peer's advertised address `addr` as validated if the peer has connected over TCP from the same IP.
     pub(crate) fn validate_by_connection(&mut self, from: SocketAddr, addr: SocketAddr) {
         if is_same_host(from, addr) {

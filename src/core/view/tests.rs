@@ -1,23 +1,33 @@
-//! Takes the view of one agent through restarts, partitions and scale-ins, on simulated time.
+//! Checks the limits and the long waits of one agent's view. The simulator's `usable_members` checks whole fleets.
 
-use std::{net::SocketAddr, time::Instant};
+use std::{
+    collections::BTreeSet,
+    net::SocketAddr,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
-use chronik_core::{
-    discovery::{Listing, PollResult, ProviderTraits},
+use super::{
+    Completeness::{self, Complete, CutOff, Joining},
+    ViewInputs, ViewTracker,
+    probe::{
+        Probe, ProbeKind,
+        ProbeOutcome::{self, Connected, Hung, Refused, Status, Unreachable},
+    },
+};
+use crate::{
+    discovery::{Listing, PollResult, ProviderSeeds, ProviderTraits},
+    gossip::Peer,
     membership::{
         Member,
-        MemberStatus::{Alive, Failed, Left},
+        MemberStatus::{self, Alive, Failed, Left},
+        Membership, Metadata, ReservedTag,
     },
-    node::Epoch,
-    view::Completeness::{Complete, CutOff, Joining},
+    node::{Epoch, NodeId, Role},
+    signing::fixture::key,
 };
 
-use super::*;
-use crate::{
-    http::fixture,
-    net::port_probes::PortState::{self, Open, Pending, Refused, Unreachable},
-    snapshot::ProviderReport,
-};
+const OPEN: ProbeOutcome = ProbeOutcome::Open { was_seen: false };
 
 /// The member number of the agent under test.
 const THIS_AGENT: u8 = 1;
@@ -30,7 +40,7 @@ fn service_outlives_its_agent_for_a_limited_time() {
 
     for (status, grace_seconds) in [(Left, 60), (Failed, 300)] {
         let mut agent = TestAgent::with_live_peers([running_peer, stopped_peer]);
-        agent.service_probe_result = Open;
+        agent.service_probe_result = OPEN;
 
         agent.set_peer_status(stopped_peer, status);
         agent.advance_seconds(grace_seconds - 1);
@@ -57,7 +67,7 @@ fn departed_peer_is_listed_until_a_probe_of_its_service_fails() {
     let departed_peer = 3;
     let mut agent = TestAgent::with_live_peers([running_peer, departed_peer]);
 
-    agent.service_probe_result = Pending;
+    agent.service_probe_result = Connected;
     agent.set_peer_status(departed_peer, Left);
     assert_eq!(agent.view_completeness(), Complete);
     assert_eq!(
@@ -83,7 +93,7 @@ fn new_agent_at_the_same_address_replaces_the_old_one() {
         (true, vec![THIS_AGENT, peer, newcomer]),
     ] {
         let mut agent = TestAgent::with_live_peers([peer, departed, newcomer]);
-        agent.service_probe_result = Open;
+        agent.service_probe_result = OPEN;
         if reuses_address {
             agent.member(newcomer).addr = agent.member(departed).addr;
         }
@@ -95,45 +105,26 @@ fn new_agent_at_the_same_address_replaces_the_old_one() {
     }
 }
 
-/// An agent that hears from nobody assumes that it is itself cut off. It cannot probe peers that have no endpoints, so
-/// it keeps listing them.
+/// A member without an endpoint cannot be probed. It stays if another's service shows that only gossip is lost.
 #[test]
-fn isolated_agent_keeps_members_without_endpoints_while_it_loses_and_regains_them() {
-    let peers = [2, 3, 4, 5];
-    let everyone = [THIS_AGENT, 2, 3, 4, 5];
-    let mut agent = TestAgent::with_live_peers(peers);
-    for peer in peers {
-        let metadata = Arc::make_mut(&mut agent.member(peer).metadata);
-        metadata.endpoints.clear();
+fn isolated_agent_keeps_a_member_without_endpoints_only_beside_a_working_service() {
+    let web_server = 2;
+    let plain_host = 3;
+
+    for (probe_result, expected) in [
+        (OPEN, vec![THIS_AGENT, web_server, plain_host]),
+        (Unreachable, vec![THIS_AGENT]),
+    ] {
+        let mut agent = TestAgent::with_live_peers([web_server, plain_host]);
+        agent.metadata(plain_host).endpoints.clear();
+        agent.service_probe_result = probe_result;
+
+        agent.set_peer_statuses([web_server, plain_host], Failed);
+        agent.advance_seconds(120);
+
+        assert_eq!(agent.view_completeness(), CutOff, "{probe_result:?}");
+        assert_eq!(agent.view_members(), expected, "{probe_result:?}");
     }
-
-    // Gossip goes stale because no messages arrive, and declares the peers failed one by one.
-    agent.set_gossip_stale(true);
-    for peer in peers {
-        agent.set_peer_status(peer, Failed);
-
-        assert_eq!(agent.view_completeness(), CutOff, "lost {peer}");
-        assert_eq!(agent.view_members(), everyone, "lost {peer}");
-    }
-
-    // Gossip is no longer stale, but having no live peer keeps the agent cut off for up to 300 s.
-    agent.set_gossip_stale(false);
-    let well_within_that_limit = 120;
-    agent.advance_seconds(well_within_that_limit);
-    assert_eq!(agent.view_completeness(), CutOff);
-
-    // Each peer returns just before the agent would stop waiting for the next.
-    let arrival_timeout_seconds = 3;
-    for peer in peers {
-        agent.advance_seconds(arrival_timeout_seconds - 1);
-        assert_eq!(agent.view_completeness(), CutOff, "awaiting {peer}");
-        assert_eq!(agent.view_members(), everyone, "awaiting {peer}");
-
-        agent.set_peer_status(peer, Alive);
-    }
-
-    assert_eq!(agent.view_completeness(), Complete);
-    assert_eq!(agent.view_members(), everyone);
 }
 
 /// If most agents seem to have failed although their services accept connections, this agent concludes that it is
@@ -144,7 +135,7 @@ fn minority_is_cut_off_for_as_long_as_the_other_services_work() {
 
     for (case, failed_peers) in [("no live peer", 2..=10), ("two live peers", 4..=10)] {
         let mut agent = TestAgent::with_live_peers(2..=10);
-        agent.service_probe_result = Open;
+        agent.service_probe_result = OPEN;
 
         agent.set_peer_statuses(failed_peers, Failed);
         // A failed member is otherwise dropped after a grace period of 300 s.
@@ -265,14 +256,14 @@ fn restarted_agent_probes_the_members_that_are_still_restarting() {
     let mut agent = TestAgent::restarted_remembering([running_peer, restarting_peer]);
 
     // The view is incomplete until the probe of the restarting peer's service has a result.
-    agent.service_probe_result = Pending;
+    agent.service_probe_result = Connected;
     agent.set_peer_status(running_peer, Alive);
     agent.set_peer_status(restarting_peer, Left);
     assert_eq!(agent.view_completeness(), Joining);
     assert_eq!(agent.view_members(), [THIS_AGENT, running_peer]);
 
     // The service answers, so the peer is listed although its agent is still down.
-    agent.service_probe_result = Open;
+    agent.service_probe_result = OPEN;
     agent.update_view();
     assert_eq!(agent.view_completeness(), Complete);
     assert_eq!(
@@ -290,7 +281,7 @@ fn restarted_agent_does_not_revive_a_dropped_member_whose_address_answers() {
 
     for status in [Left, Failed] {
         let mut agent = TestAgent::restarted_remembering([remembered_peer]);
-        agent.service_probe_result = Open;
+        agent.service_probe_result = OPEN;
         agent.set_peer_status(remembered_peer, Alive);
 
         agent.set_peer_status(dropped_peer, status);
@@ -316,9 +307,9 @@ fn search_for_an_absent_seed_times_out_only_with_a_static_list() {
     for (provider, after_timeout) in [("static", Complete), ("aws", Joining)] {
         let no_former_peers = [];
         let mut agent = TestAgent::restarted_remembering(no_former_peers);
-        let own_addr = agent.snapshot.about.advertised;
+        let own_addr = addr(THIS_AGENT);
         agent.set_discovered_seeds(provider, vec![absent_seed, own_addr]);
-        agent.snapshot.joined = false;
+        agent.has_joined = false;
 
         agent.advance_seconds(just_before_timeout);
         assert_eq!(agent.view_completeness(), Joining, "{provider}");
@@ -334,25 +325,154 @@ fn search_for_an_absent_seed_times_out_only_with_a_static_list() {
 #[test]
 fn agent_without_clients_probes_nothing_in_a_large_fleet() {
     let departed_peer = 40;
-    let mut agent = TestAgent::with_live_peers(2..=40);
-    agent.set_peer_status(departed_peer, Left);
 
-    for (has_clients, expected) in [(true, vec![fixture::id(departed_peer)]), (false, vec![])] {
-        let ports_to_probe = agent.tracker.wanted_ports(&agent.snapshot, has_clients);
+    for has_clients in [true, false] {
+        let mut agent = TestAgent::with_live_peers(2..=40);
+        agent.has_clients = has_clients;
 
-        let probed_members: Vec<_> = ports_to_probe.into_keys().map(|(id, _addr)| id).collect();
-        assert_eq!(probed_members, expected, "has clients: {has_clients}");
+        agent.set_peer_status(departed_peer, Left);
+
+        assert_eq!(agent.started.is_empty(), !has_clients);
     }
+}
+
+#[test]
+fn server_sees_at_most_twenty_connections_even_from_an_agent_that_is_cut_off() {
+    let mut agent = TestAgent::with_live_peers([2]);
+    agent.service_probe_result = ProbeOutcome::Open { was_seen: true };
+
+    agent.set_peer_status(2, Failed);
+    agent.advance_seconds(3_600);
+
+    assert_eq!(agent.service_probes().len(), 20);
+}
+
+#[test]
+fn probes_of_a_dead_host_end() {
+    for outcome in [Unreachable, Refused] {
+        let mut agent = TestAgent::with_live_peers([2, 3]);
+        agent.announce_check(3, "web=http/health");
+        agent.service_probe_result = outcome;
+        agent.gossip_probe_result = outcome;
+
+        agent.set_peer_status(3, Failed);
+        agent.advance_seconds(301);
+
+        assert!(!agent.tracker.is_probing(), "{outcome:?}");
+    }
+}
+
+#[test]
+fn check_goes_to_the_members_own_address_whatever_it_names() {
+    for endpoint in ["10.9.9.9:80", "127.0.0.1:80", "other.example:80"] {
+        let mut agent = TestAgent::with_live_peers([2, 3]);
+        agent.metadata(3).endpoints = [("web".parse().unwrap(), endpoint.to_owned())].into();
+        agent.announce_check(3, "web=http,port=81,name=other.example/health");
+
+        agent.set_peer_status(3, Failed);
+
+        assert_eq!(
+            agent.service_probes()[0].addr.to_string(),
+            "10.0.0.3:81",
+            "{endpoint}"
+        );
+    }
+}
+
+#[test]
+fn no_request_goes_to_an_address_that_the_member_has_only_claimed() {
+    for is_proven in [true, false] {
+        let mut agent = TestAgent::with_live_peers([2]);
+        agent.are_addresses_proven = is_proven;
+        agent.announce_check(3, "web=http/health");
+
+        agent.set_peer_status(3, Failed);
+
+        let sends_request = agent.service_probes()[0].kind != ProbeKind::Port;
+        assert_eq!(sends_request, is_proven);
+    }
+}
+
+#[test]
+fn status_counts_by_what_the_member_has_announced() {
+    for (check, status, stays) in [
+        ("web=http/health", 302, true),
+        ("web=http/health", 403, true),
+        ("web=http/health", 404, false),
+        ("web=http/health", 503, false),
+        ("web=http", 404, true),
+        ("web=http", 502, false),
+    ] {
+        let mut agent = TestAgent::with_live_peers([2, 3]);
+        agent.announce_check(3, check);
+        agent.service_probe_result = Status(status);
+
+        agent.set_peer_status(3, Failed);
+
+        assert_eq!(
+            agent.view_members().contains(&3),
+            stays,
+            "{check}: {status}"
+        );
+    }
+}
+
+#[test]
+fn only_a_full_check_brings_a_stopped_service_back() {
+    for (check, outcome, returns) in [
+        ("web=http/health", Status(200), true),
+        ("web=http/health", Status(403), false),
+        ("web=http", Status(200), false),
+        ("web=tcp", OPEN, false),
+    ] {
+        let mut agent = TestAgent::with_live_peers([2, 3]);
+        agent.announce_check(3, check);
+        agent.service_probe_result = outcome;
+        agent.set_peer_status(3, Failed);
+
+        agent.service_probe_result = Refused;
+        agent.advance_seconds(3);
+        agent.service_probe_result = outcome;
+        agent.advance_seconds(3);
+
+        assert_eq!(
+            agent.view_members().contains(&3),
+            returns,
+            "{check}: {outcome:?}"
+        );
+    }
+}
+
+#[test]
+fn verdict_keeps_a_server_beside_a_frozen_agent_beyond_the_hold() {
+    let mut agent = TestAgent::with_live_peers([2, 3, 4]);
+    agent.gossip_probe_result = Hung;
+    agent.confirmed_servers.insert(id(3));
+
+    agent.set_peer_statuses([3, 4], Failed);
+    agent.advance_seconds(5);
+    assert_eq!(agent.view_members(), [THIS_AGENT, 2, 3]);
+
+    agent.advance_seconds(1_000);
+    assert_eq!(agent.view_members(), [THIS_AGENT, 2, 3]);
 }
 
 /// The agent on the first of several numbered web servers.
 struct TestAgent {
     tracker: ViewTracker,
-    snapshot: Snapshot,
-    /// The result of each probe of an endpoint.
-    service_probe_result: PortState,
+    now: Instant,
+    membership: Membership,
+    providers: Vec<Arc<ProviderSeeds>>,
+    has_joined: bool,
+    has_clients: bool,
+    are_addresses_proven: bool,
+    confirmed_servers: BTreeSet<NodeId>,
+    /// The result of each probe of an endpoint. `Connected` leaves the probe in flight.
+    service_probe_result: ProbeOutcome,
     /// The result of each probe of a gossip port.
-    gossip_probe_result: PortState,
+    gossip_probe_result: ProbeOutcome,
+    started: Vec<Probe>,
+    in_flight: Vec<Probe>,
 }
 
 impl TestAgent {
@@ -363,16 +483,24 @@ impl TestAgent {
     }
 
     fn restarted_remembering(peers: impl IntoIterator<Item = u8>) -> Self {
-        let snapshot = Snapshot {
-            membership: Arc::default(),
-            discovery: Arc::default(),
-            ..fixture::snapshot(1)
-        };
+        let now = start_time();
+        let remembered = peers
+            .into_iter()
+            .map(|peer| (addr(peer), id(peer)))
+            .collect();
         let mut agent = Self {
-            tracker: ViewTracker::new(peers.into_iter().map(fixture::id).collect(), &snapshot),
-            snapshot,
-            service_probe_result: Open,
+            tracker: ViewTracker::new(&remembered, now),
+            now,
+            membership: Membership::default(),
+            providers: Vec::new(),
+            has_joined: true,
+            has_clients: true,
+            are_addresses_proven: true,
+            confirmed_servers: BTreeSet::new(),
+            service_probe_result: OPEN,
             gossip_probe_result: Unreachable,
+            started: Vec::new(),
+            in_flight: Vec::new(),
         };
         agent.member(THIS_AGENT);
         agent
@@ -380,9 +508,17 @@ impl TestAgent {
 
     /// Returns a member's entry, after adding it if it is new.
     fn member(&mut self, number: u8) -> &mut Member {
-        let new = web_server(number, self.snapshot.taken);
-        let members = &mut Arc::make_mut(&mut self.snapshot.membership).members;
-        members.entry(new.id).or_insert(new)
+        let new = web_server(number, self.now);
+        self.membership.members.entry(new.id).or_insert(new)
+    }
+
+    fn metadata(&mut self, number: u8) -> &mut Metadata {
+        Arc::make_mut(&mut self.member(number).metadata)
+    }
+
+    fn announce_check(&mut self, number: u8, spec: &str) {
+        ReservedTag::CheckSpecs.write(&mut self.metadata(number).tags, Some(spec));
+        self.update_view();
     }
 
     fn set_peer_status(&mut self, number: u8, status: MemberStatus) {
@@ -392,45 +528,75 @@ impl TestAgent {
     fn set_peer_statuses(&mut self, numbers: impl IntoIterator<Item = u8>, status: MemberStatus) {
         for number in numbers {
             self.member(number).status = status;
-            self.member(number).since = self.snapshot.taken;
+            self.member(number).since = self.now;
         }
         self.update_view();
     }
 
     fn advance_seconds(&mut self, seconds: u32) {
         for _ in 0..seconds {
-            self.snapshot.taken += Duration::from_secs(1);
+            self.now += Duration::from_secs(1);
             self.update_view();
         }
     }
 
+    /// Updates the view, answers the probes that are due, and updates it again.
     fn update_view(&mut self) {
-        self.tracker.handle_snapshot(&self.snapshot);
+        self.update_tracker();
 
-        let mut ports = PortStates::new();
-        for (id, addr) in self.tracker.wanted_ports(&self.snapshot, true).into_keys() {
-            let state = if addr.port() == 80 {
-                self.service_probe_result
-            } else {
+        let due = self.tracker.poll_probes(self.now);
+        self.started.extend(due.clone());
+        self.in_flight.extend(due);
+
+        for probe in std::mem::take(&mut self.in_flight) {
+            let outcome = if probe.kind == ProbeKind::Agent {
                 self.gossip_probe_result
+            } else {
+                self.service_probe_result
             };
-            ports.insert((id, addr), state);
+            self.tracker.handle_probe(probe.id, outcome, self.now);
+            if outcome == Connected {
+                self.in_flight.push(probe);
+            }
         }
 
-        let reports = self.snapshot.discovery.providers.iter();
-        let providers: Vec<_> = reports.map(seeds_of).collect();
-        self.tracker.update(&self.snapshot, &providers, &ports);
+        self.update_tracker();
     }
 
-    fn set_gossip_stale(&mut self, is_stale: bool) {
-        Arc::make_mut(&mut self.snapshot.quorum).stale = is_stale;
+    fn update_tracker(&mut self) {
+        let inputs = ViewInputs {
+            me: &Peer::new(id(THIS_AGENT), addr(THIS_AGENT), Epoch(1), 0),
+            membership: &self.membership,
+            has_joined: self.has_joined,
+            is_stale: false,
+            has_proven_address: &|_| self.are_addresses_proven,
+            providers: &self.providers,
+            has_clients: self.has_clients,
+            confirmed_servers: &self.confirmed_servers,
+        };
+        self.tracker.update(&inputs, self.now);
     }
 
-    fn set_discovered_seeds(&mut self, provider: &'static str, seeds: Vec<SocketAddr>) {
-        let mut discovery = Arc::unwrap_or_clone(fixture::snapshot(1).discovery);
-        discovery.providers[0].provider = provider;
-        discovery.providers[0].addrs = seeds;
-        self.snapshot.discovery = Arc::new(discovery);
+    fn set_discovered_seeds(&mut self, provider: &'static str, addrs: Vec<SocketAddr>) {
+        let traits = ProviderTraits {
+            is_fixed: provider == "static",
+            ..ProviderTraits::default()
+        };
+        let listing = Listing {
+            addrs,
+            ..Listing::default()
+        };
+
+        let mut seeds = ProviderSeeds::new(provider, String::new(), traits);
+        seeds.handle_poll(PollResult::Complete(listing), self.now);
+        self.providers = vec![seeds.into()];
+    }
+
+    fn service_probes(&self) -> Vec<&Probe> {
+        self.started
+            .iter()
+            .filter(|probe| probe.kind != ProbeKind::Agent)
+            .collect()
     }
 
     fn view_completeness(&self) -> Completeness {
@@ -439,44 +605,48 @@ impl TestAgent {
 
     /// Returns the numbers of the members in the view, in ascending order.
     fn view_members(&self) -> Vec<u8> {
-        let mut numbers = Vec::new();
-        for member in &self.tracker.current().members {
-            let number = (1..=u8::MAX).find(|number| fixture::id(*number) == member.id);
-            numbers.push(number.unwrap());
-        }
-        numbers.sort_unstable();
-        numbers
+        let view = self.tracker.current();
+        (1..=40)
+            .filter(|number| view.member(id(*number)).is_some())
+            .collect()
     }
 }
 
-fn seeds_of(report: &ProviderReport) -> Arc<ProviderSeeds> {
-    let traits = ProviderTraits {
-        is_fixed: report.provider == "static",
-        ..ProviderTraits::default()
+fn id(number: u8) -> NodeId {
+    key(number).id()
+}
+
+fn addr(number: u8) -> SocketAddr {
+    ([10, 0, 0, number], 7946).into()
+}
+
+pub(super) fn web_server(number: u8, since: Instant) -> Member {
+    let metadata = Metadata {
+        name: format!("web-{number}").parse().unwrap(),
+        role: Role::Server,
+        endpoints: [("web".parse().unwrap(), format!("10.0.0.{number}:80"))].into(),
+        ..Metadata::placeholder(id(number))
     };
-    let mut seeds = ProviderSeeds::new(report.provider, report.spec.clone(), traits);
 
-    if let Some(at) = report.answered {
-        let listing = Listing {
-            addrs: report.addrs.clone(),
-            ..Listing::default()
-        };
-        seeds.handle_poll(PollResult::Complete(listing), at);
-    }
-    seeds.into()
-}
-
-fn web_server(number: u8, since: Instant) -> Member {
-    let mut member = Member {
-        id: fixture::id(number),
-        addr: ([10, 0, 0, number], 7946).into(),
+    Member {
+        id: id(number),
+        addr: addr(number),
+        status: Alive,
+        metadata: metadata.into(),
         epoch: Epoch(number.into()),
         since,
-        ..fixture::snapshot(1).myself().unwrap().clone()
-    };
+        last_heard: None,
+        degraded: false,
+        rtt: None,
+        reach: None,
+        coordinate: None,
+    }
+}
 
-    let metadata = Arc::make_mut(&mut member.metadata);
-    metadata.name = format!("web-{number}").parse().unwrap();
-    metadata.endpoints = [("web".parse().unwrap(), format!("10.0.0.{number}:80"))].into();
-    member
+#[expect(
+    clippy::disallowed_methods,
+    reason = "tests need an arbitrary start time"
+)]
+pub(super) fn start_time() -> Instant {
+    Instant::now()
 }

@@ -2,19 +2,17 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use chronik_core::{
+use super::{Completeness, ViewInputs, host::Host};
+use crate::{
     discovery::ProviderSeeds,
     membership::{Member, MemberStatus},
     node::NodeId,
-    view::Completeness,
 };
-
-use super::host::Host;
-use crate::snapshot::Snapshot;
 
 /// Time without an arrival after which no running agent is expected. It is the longest wait between two attempts to join.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
@@ -31,7 +29,8 @@ const RECENT_CONTACT: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(super) struct CompletenessRule {
-    remembered: BTreeSet<NodeId>,
+    remembered: BTreeMap<SocketAddr, NodeId>,
+    started_at: Instant,
     /// The last time at which the agent had no contact with the others.
     isolated_at: Instant,
     /// The last time at which the live members became more.
@@ -40,36 +39,36 @@ pub(super) struct CompletenessRule {
 }
 
 impl CompletenessRule {
-    pub(super) fn new(remembered: BTreeSet<NodeId>, now: Instant) -> Self {
+    pub(super) fn new(remembered: BTreeMap<SocketAddr, NodeId>, now: Instant) -> Self {
         Self {
             remembered,
+            started_at: now,
             isolated_at: now,
             arrival_at: now,
             live_members: 1,
         }
     }
 
-    pub(super) fn remembers(&self, id: NodeId) -> bool {
-        self.remembered.contains(&id)
+    pub(super) fn remembers(&self, member: &Member) -> bool {
+        self.remembered.get(&member.addr) == Some(&member.id)
     }
 
     pub(super) fn update(
         &mut self,
         before: Completeness,
-        snapshot: &Snapshot,
-        providers: &[Arc<ProviderSeeds>],
+        inputs: &ViewInputs<'_>,
         hosts: &BTreeMap<NodeId, Host>,
+        now: Instant,
     ) -> Completeness {
-        let now = snapshot.taken;
-        let live_members = snapshot.membership.active().count();
+        let live_members = inputs.membership.active().count();
         if live_members > self.live_members {
             self.arrival_at = now;
         }
         self.live_members = live_members;
 
-        if is_searching(snapshot, providers)
-            || hears_nobody(snapshot)
-            || has_lost_the_others(snapshot, hosts)
+        if is_searching(inputs, now - self.started_at)
+            || hears_nobody(inputs, now)
+            || has_lost_the_others(inputs, hosts, now)
         {
             self.isolated_at = now;
             return match before {
@@ -80,7 +79,7 @@ impl CompletenessRule {
 
         // Members arrive one by one, both at the start and after a loss of contact.
         let wait = match before {
-            Completeness::Joining => self.join_wait(snapshot, hosts),
+            Completeness::Joining => self.join_wait(inputs, hosts, now),
             Completeness::CutOff if hosts.values().any(Host::is_unaccounted_for) => SETTLE_TIME,
             Completeness::CutOff | Completeness::Complete => return Completeness::Complete,
         };
@@ -92,26 +91,27 @@ impl CompletenessRule {
     }
 
     /// Returns how long a new agent waits for the next member. It is zero if none is known to be missing.
-    fn join_wait(&self, snapshot: &Snapshot, hosts: &BTreeMap<NodeId, Host>) -> Duration {
+    fn join_wait(
+        &self,
+        inputs: &ViewInputs<'_>,
+        hosts: &BTreeMap<NodeId, Host>,
+        now: Instant,
+    ) -> Duration {
         let is_senior =
-            |member: &Member| member.epoch.0.saturating_add(SENIORITY_MS) < snapshot.about.epoch.0;
-        let knows_senior = snapshot.membership.active().any(is_senior);
+            |member: &Member| member.epoch.0.saturating_add(SENIORITY_MS) < inputs.me.epoch().0;
+        let knows_senior = inputs.membership.active().any(is_senior);
 
-        let misses_remembered = self.remembered.iter().any(|id| !hosts.contains_key(id));
+        let misses_remembered = self.remembered.values().any(|id| !hosts.contains_key(id));
         if misses_remembered && !knows_senior {
             return RESTART_TIME;
         }
 
         let addrs: BTreeSet<_> = hosts.values().map(|host| host.member.addr).collect();
-        let mut seeds = snapshot
-            .discovery
-            .providers
-            .iter()
-            .flat_map(|report| &report.addrs);
-        let misses_seed = !knows_senior && seeds.any(|seed| !addrs.contains(seed));
+        let mut seeds = inputs.providers.iter().flat_map(|seeds| seeds.addrs());
+        let misses_seed = !knows_senior && seeds.any(|seed| !addrs.contains(&seed));
 
         let lacks_details = |host: &Host| {
-            host.has_pending_probe || (host.member.status.is_active() && !host.has_metadata)
+            host.has_pending_probe(now) || (host.member.status.is_active() && !host.has_metadata)
         };
         if misses_remembered || misses_seed || hosts.values().any(lacks_details) {
             return SETTLE_TIME;
@@ -121,9 +121,9 @@ impl CompletenessRule {
 }
 
 /// Returns true if this agent has met no other yet, although its providers list some or have not answered.
-fn is_searching(snapshot: &Snapshot, providers: &[Arc<ProviderSeeds>]) -> bool {
-    let own = snapshot.about.advertised;
-    let has_waited = snapshot.taken >= snapshot.about.started.instant + DOUBT_TIME;
+fn is_searching(inputs: &ViewInputs<'_>, uptime: Duration) -> bool {
+    let own = inputs.me.addr();
+    let has_waited = uptime >= DOUBT_TIME;
 
     let may_list_others = |seeds: &Arc<ProviderSeeds>| {
         // A static list still names the other hosts after the fleet has shrunk to this one.
@@ -132,42 +132,42 @@ fn is_searching(snapshot: &Snapshot, providers: &[Arc<ProviderSeeds>]) -> bool {
         let lists_others = seeds.addrs().any(|addr| addr != own);
         !seeds.has_answered() || (lists_others && !is_outdated)
     };
-    !snapshot.joined && providers.iter().any(may_list_others)
+    !inputs.has_joined && inputs.providers.iter().any(may_list_others)
 }
 
 /// Returns true if the members that gossip still lists as live have all fallen silent.
-fn hears_nobody(snapshot: &Snapshot) -> bool {
+pub(super) fn hears_nobody(inputs: &ViewInputs<'_>, now: Instant) -> bool {
     let was_heard = |member: &Member| {
         member
             .last_heard
-            .is_some_and(|at| snapshot.taken < at + RECENT_CONTACT)
+            .is_some_and(|at| now < at + RECENT_CONTACT)
     };
-    let has_others = others(snapshot).next().is_some();
-    snapshot.quorum.stale && has_others && !others(snapshot).any(was_heard)
+    let has_others = inputs.others().next().is_some();
+    inputs.is_stale && has_others && !inputs.others().any(was_heard)
 }
 
 /// Returns true if the failures that this agent sees are more likely its own: it is left alone, or with fewer members
 /// than have failed although their services work.
-fn has_lost_the_others(snapshot: &Snapshot, hosts: &BTreeMap<NodeId, Host>) -> bool {
-    let mut lost = hosts.values().filter(|host| host.is_unaccounted_for());
+fn has_lost_the_others(
+    inputs: &ViewInputs<'_>,
+    hosts: &BTreeMap<NodeId, Host>,
+    now: Instant,
+) -> bool {
+    let mut lost = hosts
+        .values()
+        .filter(|host| host.member.status == MemberStatus::Failed && host.is_unaccounted_for());
 
-    let is_alone = !others(snapshot).any(|member| member.status == MemberStatus::Alive);
+    let is_alone = !inputs
+        .others()
+        .any(|member| member.status == MemberStatus::Alive);
     if is_alone {
-        let may_return = |member: &Member| {
-            let is_forgotten = !snapshot.membership.members.contains_key(&member.id);
-            !is_forgotten && snapshot.taken < member.since + DOUBT_TIME
+        let may_return = |host: &Host| {
+            let is_forgotten = !inputs.membership.members.contains_key(&host.member.id);
+            !is_forgotten && now < host.hold_start() + DOUBT_TIME
         };
-        return lost.any(|host| host.is_serving || may_return(&host.member));
+        return lost.any(|host| host.is_serving(now) || may_return(host));
     }
 
-    let serving = lost.filter(|host| host.is_serving).count();
-    serving > snapshot.membership.active().count()
-}
-
-fn others(snapshot: &Snapshot) -> impl Iterator<Item = &Member> {
-    let me = snapshot.about.id;
-    snapshot
-        .membership
-        .active()
-        .filter(move |member| member.id != me)
+    let serving = lost.filter(|host| host.is_serving(now)).count();
+    serving > inputs.membership.active().count()
 }

@@ -1,0 +1,203 @@
+//! Gathers what probes show about a host while its agent is not known to be alive.
+
+use std::{
+    collections::BTreeMap,
+    iter,
+    time::{Duration, Instant},
+};
+
+use super::{
+    announced_check::{self, AnnouncedChecks},
+    check_results,
+    own_check::CHECK_INTERVAL,
+    probe::{Probe, ProbeId, ProbeKind, ProbeOutcome},
+    probe_series::{EndpointProbes, Finding, ProbeSeries},
+};
+use crate::{
+    membership::Member,
+    node::{EndpointName, NodeId},
+};
+
+/// The time allowed for a host's first response, beyond two round trips. A dead host stays listed at most this much longer.
+const FIRST_RESPONSE_TIME: Duration = Duration::from_millis(250);
+/// After this many probes of its agent without a response on any port, about 15 s, a host may have lost its address.
+const MAX_SILENT_ROUNDS: u32 = 8;
+
+/// What the gossip port shows about the agent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum AgentState {
+    Unknown,
+    Running,
+    Frozen,
+    Stopped,
+}
+
+#[derive(Debug)]
+pub(super) struct Absence {
+    member: NodeId,
+    rtt: Duration,
+    pub(super) agent: AgentState,
+    agent_probes: ProbeSeries,
+    /// The endpoints that were usable when the agent was last heard.
+    endpoints: BTreeMap<EndpointName, EndpointProbes>,
+    first_probe_at: Option<Instant>,
+    has_responded: bool,
+    silent_rounds: u32,
+}
+
+impl Absence {
+    pub(super) fn new(member: &Member, has_proven_address: bool, now: Instant) -> Self {
+        // A member can advertise any address, so requests go only to one that is known to be its own.
+        let mut checks = if has_proven_address {
+            announced_check::checks_of(member)
+        } else {
+            AnnouncedChecks::new()
+        };
+        for checked in check_results::results_of(member).into_keys() {
+            checks.entry(checked).or_default();
+        }
+
+        let mut endpoints = BTreeMap::new();
+        for (name, endpoint) in check_results::usable_endpoints(member) {
+            if let Some(probes) =
+                EndpointProbes::new(member.addr, &endpoint, checks.remove(&name), now)
+            {
+                endpoints.insert(name, probes);
+            }
+        }
+
+        Self {
+            member: member.id,
+            rtt: member.rtt.unwrap_or_default(),
+            agent: AgentState::Unknown,
+            agent_probes: ProbeSeries::new(member.addr, ProbeKind::Agent, now),
+            endpoints,
+            first_probe_at: None,
+            has_responded: false,
+            silent_rounds: 0,
+        }
+    }
+
+    /// Returns the finding for each endpoint. That of a silent host does not stay pending until its probe times out.
+    pub(super) fn findings(&self, now: Instant) -> impl Iterator<Item = (&EndpointName, Finding)> {
+        let is_overdue = self.response_deadline().is_some_and(|at| at <= now);
+
+        self.endpoints.iter().map(move |(name, probes)| {
+            if is_overdue {
+                (name, Finding::Down)
+            } else {
+                (name, probes.finding)
+            }
+        })
+    }
+
+    /// Returns the time by which the host must respond, unless it has done so.
+    pub(super) fn response_deadline(&self) -> Option<Instant> {
+        if self.has_responded {
+            return None;
+        }
+        Some(self.first_probe_at? + FIRST_RESPONSE_TIME + 2 * self.rtt)
+    }
+
+    pub(super) fn next_probe(&self) -> Option<Instant> {
+        self.series().filter_map(ProbeSeries::due_at).min()
+    }
+
+    /// Starts a probe that is due, and gives it this `number`.
+    pub(super) fn poll_probe(&mut self, number: u64, now: Instant) -> Option<Probe> {
+        let of_endpoints = self.endpoints.values_mut().map(|probes| &mut probes.series);
+        let mut all = of_endpoints.chain(iter::once(&mut self.agent_probes));
+        let series = all.find(|series| series.due_at().is_some_and(|at| at <= now))?;
+
+        series.start(number, now);
+        self.first_probe_at.get_or_insert(now);
+        Some(Probe {
+            id: ProbeId {
+                member: self.member,
+                number,
+            },
+            addr: series.addr,
+            kind: series.kind.clone(),
+            rtt: self.rtt,
+        })
+    }
+
+    /// Records the outcome of a probe, and returns true if it is news.
+    pub(super) fn handle_outcome(
+        &mut self,
+        number: u64,
+        outcome: ProbeOutcome,
+        is_cut_off: bool,
+    ) -> bool {
+        let endpoint = self
+            .endpoints
+            .values_mut()
+            .find(|probes| probes.series.awaits(number));
+        let mut is_news = if let Some(probes) = endpoint {
+            let before = probes.finding;
+            probes.handle_outcome(outcome, is_cut_off);
+            probes.finding != before
+        } else if self.agent_probes.awaits(number) {
+            let before = self.agent;
+            self.handle_agent_outcome(outcome);
+            self.agent != before
+        } else {
+            return false;
+        };
+
+        if outcome != ProbeOutcome::Unreachable {
+            is_news |= !self.has_responded;
+            self.has_responded = true;
+            self.silent_rounds = 0;
+        }
+        is_news
+    }
+
+    /// Returns true if no further probe can show that the same services work.
+    pub(super) fn is_hopeless(&self, is_cut_off: bool) -> bool {
+        // If this agent had lost gossip before the host fell silent, the fault is probably in its own network.
+        let is_excused = is_cut_off && self.has_responded && self.agent != AgentState::Stopped;
+        let may_have_lost_address = self.silent_rounds >= MAX_SILENT_ROUNDS && !is_excused;
+
+        let has_no_service = self
+            .endpoints
+            .values()
+            .all(|probes| probes.series.has_ended());
+        may_have_lost_address || (has_no_service && self.agent == AgentState::Stopped)
+    }
+
+    pub(super) fn give_up_endpoints(&mut self) {
+        for probes in self.endpoints.values_mut() {
+            probes.give_up();
+        }
+    }
+
+    pub(super) fn give_up(&mut self) {
+        self.give_up_endpoints();
+        self.agent_probes.end();
+    }
+
+    fn handle_agent_outcome(&mut self, outcome: ProbeOutcome) {
+        match outcome {
+            ProbeOutcome::Connected => return,
+            ProbeOutcome::Refused => self.agent = AgentState::Stopped,
+            ProbeOutcome::Hung => self.agent = AgentState::Frozen,
+            ProbeOutcome::Closed | ProbeOutcome::Open { .. } | ProbeOutcome::Status(_) => {
+                self.agent = AgentState::Running
+            }
+            ProbeOutcome::Unreachable => {
+                self.silent_rounds += 1;
+                // The other states stay. A frozen agent's port falls silent once its backlog is full.
+                if self.agent == AgentState::Running {
+                    self.agent = AgentState::Unknown;
+                }
+            }
+        }
+        self.agent_probes.repeat_after(CHECK_INTERVAL);
+    }
+
+    fn series(&self) -> impl Iterator<Item = &ProbeSeries> {
+        let of_endpoints = self.endpoints.values().map(|probes| &probes.series);
+        of_endpoints.chain(iter::once(&self.agent_probes))
+    }
+}

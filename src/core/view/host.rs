@@ -1,0 +1,322 @@
+//! Decides whether clients can use one member's host, from its agent's announcement or from probes.
+
+use std::{
+    net::IpAddr,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use super::{
+    Completeness, UsableMember, UsableServer, ViewInputs,
+    absence::{Absence, AgentState},
+    check_results,
+    probe_series::Finding,
+};
+use crate::{
+    membership::{Member, MemberStatus},
+    mode::shows_server,
+    node::Role,
+};
+
+/// Time for which a host has the benefit of the doubt. It outlasts a blip, a pause and a quick restart.
+pub(super) const GRACE_TIME: Duration = Duration::from_secs(5);
+/// Time for which a service stays listed after its agent has left. It covers an upgrade of the package or the image.
+const HOLD_AFTER_LEAVE: Duration = Duration::from_secs(60);
+/// The same after a failure, and Kubernetes' longest delay before a restart. It is limited because a host without an
+/// agent cannot be drained.
+const HOLD_AFTER_FAILURE: Duration = Duration::from_secs(300);
+/// The same for a host with a server, while no verdict would reveal that the server hangs.
+const HOLD_WITHOUT_VERDICT: Duration = Duration::from_secs(120);
+
+/// This agent's own situation during one update.
+pub(super) struct Situation {
+    pub(super) is_cut_off: bool,
+    pub(super) is_alone: bool,
+    /// The last time at which this agent heard from nobody, so that gossip's `alive` meant nothing.
+    pub(super) deaf_at: Option<Instant>,
+    pub(super) probes_services: bool,
+    pub(super) now: Instant,
+}
+
+#[derive(Debug)]
+pub(super) struct Host {
+    /// The member's latest entry, with the latest metadata that has arrived.
+    pub(super) member: Member,
+    announced: UsableMember,
+    pub(super) has_metadata: bool,
+    /// True if the host is in the current view.
+    pub(super) is_listed: bool,
+    /// True if it was in the last complete view, or in any since.
+    pub(super) is_expected: bool,
+    /// True if this agent has seen it live, or listed it before its own restart. The address of any other absent member
+    /// may have been reused.
+    is_familiar: bool,
+    has_proven_address: bool,
+    /// True if another agent has taken over its address.
+    pub(super) is_replaced: bool,
+    /// True if the operator's verdict covers its server, and would reveal a hang.
+    is_confirmed: bool,
+    /// The time since which its agent has not been known to be alive.
+    pub(super) absent_since: Option<Instant>,
+    /// `None` while the agent is alive, or if this agent does not probe it.
+    pub(super) absence: Option<Box<Absence>>,
+    hold_renewed_at: Option<Instant>,
+}
+
+impl Host {
+    pub(super) fn new(member: &Member, is_remembered: bool) -> Self {
+        Self {
+            member: member.clone(),
+            announced: describe(member),
+            has_metadata: !is_placeholder(member),
+            is_listed: false,
+            is_expected: false,
+            is_familiar: is_remembered || member.status.is_active(),
+            // A member that went during this agent's restart can prove nothing, so the previous run vouches for it.
+            has_proven_address: is_remembered
+                && member.status != MemberStatus::Alive
+                && !is_link_local(member.addr.ip()),
+            is_replaced: false,
+            is_confirmed: false,
+            absent_since: None,
+            absence: None,
+            hold_renewed_at: None,
+        }
+    }
+
+    pub(super) fn handle_member(&mut self, member: &Member) {
+        let before = std::mem::replace(&mut self.member, member.clone());
+        self.is_familiar |= member.status.is_active();
+        self.has_proven_address &= member.addr == before.addr;
+        if member.epoch != before.epoch {
+            self.end_absence();
+        }
+
+        if is_placeholder(member) {
+            self.member.metadata = before.metadata.clone();
+        } else {
+            self.has_metadata = true;
+        }
+        if self.member.metadata != before.metadata || member.addr != before.addr {
+            self.announced = describe(&self.member);
+            self.absence = None;
+        }
+    }
+
+    /// Treats a member that gossip no longer lists as failed.
+    pub(super) fn handle_removal(&mut self, now: Instant) {
+        if self.member.status.is_active() {
+            self.member.status = MemberStatus::Failed;
+            self.member.since = now;
+        }
+    }
+
+    /// Starts or ends the probes of the host.
+    pub(super) fn update_absence(&mut self, inputs: &ViewInputs<'_>, situation: &Situation) {
+        let now = situation.now;
+        self.has_proven_address =
+            self.has_proven_address || (inputs.has_proven_address)(&self.member);
+        self.is_confirmed = inputs.confirmed_servers.contains(&self.member.id);
+
+        if self.member.id == inputs.me.id || self.is_agent_alive(situation) {
+            self.end_absence();
+            return;
+        }
+        self.absent_since.get_or_insert(now);
+
+        // A firewall that rejects gossip makes all other agents look crashed.
+        let may_be_own_fault = (situation.is_cut_off || situation.is_alone)
+            && self.member.status == MemberStatus::Failed;
+        if (may_be_own_fault || self.is_confirmed) && self.is_serving(now) {
+            self.hold_renewed_at = Some(now);
+        }
+
+        let may_stay = self.is_familiar && !self.is_replaced && self.is_within_hold(now);
+        let is_wanted = situation.probes_services || shows_server(&self.member);
+        if self.absence.is_none() && may_stay && is_wanted {
+            let absence = Absence::new(&self.member, self.has_proven_address, now);
+            self.absence = Some(Box::new(absence));
+        }
+
+        if let Some(absence) = &mut self.absence
+            && (!may_stay || absence.is_hopeless(situation.is_cut_off))
+        {
+            if self.member.status.is_active() {
+                absence.give_up_endpoints();
+            } else {
+                absence.give_up();
+            }
+        }
+    }
+
+    /// Returns the host's entry in the view, if it has one. `has_lost_only_gossip` is true if this agent is cut off,
+    /// but reaches the services of other hosts.
+    pub(super) fn usable(&self, has_lost_only_gossip: bool, now: Instant) -> Option<UsableMember> {
+        if self.is_replaced {
+            return None;
+        }
+        let is_active = self.member.status.is_active();
+        let Some(absence) = &self.absence else {
+            return is_active.then(|| self.announced.clone());
+        };
+        if is_active && self.is_in_grace(now) {
+            return Some(self.announced.clone());
+        }
+
+        if self.announced.endpoints.is_empty() {
+            let is_running = is_active && absence.agent == AgentState::Running;
+            let is_last_known = has_lost_only_gossip && self.is_unaccounted_for();
+            return (is_running || is_last_known).then(|| self.announced.clone());
+        }
+
+        let mut server = UsableServer::clone(&self.announced.server);
+        let announced = std::mem::take(&mut server.endpoints);
+        for (name, finding) in absence.findings(now) {
+            let is_usable = match finding {
+                Finding::Pending => self.is_listed,
+                Finding::Elsewhere => self.is_in_grace(now) || has_lost_only_gossip,
+                Finding::Responding | Finding::Open | Finding::Down => {
+                    self.shows_life(finding, now)
+                }
+            };
+            if is_usable {
+                server
+                    .endpoints
+                    .insert(name.clone(), announced[name].clone());
+            }
+        }
+        if server.endpoints.is_empty() {
+            return None;
+        }
+
+        let checks = check_results::results_of(&self.member);
+        server.has_failing_check |= checks
+            .keys()
+            .any(|name| !server.endpoints.contains_key(name));
+        Some(UsableMember {
+            server: Arc::new(server),
+            ..self.announced
+        })
+    }
+
+    pub(super) fn record_listing(&mut self, is_listed: bool, completeness: Completeness) {
+        self.is_listed = is_listed;
+        if is_listed || completeness == Completeness::Complete {
+            self.is_expected = is_listed;
+        }
+    }
+
+    /// Returns true if the member's agent is absent, and nothing shows that the fault is on its side.
+    pub(super) fn is_unaccounted_for(&self) -> bool {
+        let is_at_fault = matches!(self.agent(), AgentState::Stopped | AgentState::Frozen);
+        let is_explained =
+            is_at_fault || self.is_replaced || self.member.status == MemberStatus::Left;
+        self.absent_since.is_some() && self.is_expected && !is_explained
+    }
+
+    /// Returns true if the host answers this agent's probes of an endpoint.
+    pub(super) fn is_serving(&self, now: Instant) -> bool {
+        self.findings(now)
+            .any(|finding| self.shows_life(finding, now))
+    }
+
+    pub(super) fn has_pending_probe(&self, now: Instant) -> bool {
+        self.findings(now)
+            .any(|finding| finding == Finding::Pending)
+    }
+
+    fn is_within_hold(&self, now: Instant) -> bool {
+        let hold = match self.member.status {
+            MemberStatus::Alive | MemberStatus::Suspect => return true,
+            MemberStatus::Left | MemberStatus::Failed if shows_server(&self.member) => {
+                HOLD_WITHOUT_VERDICT
+            }
+            MemberStatus::Left => HOLD_AFTER_LEAVE,
+            MemberStatus::Failed => HOLD_AFTER_FAILURE,
+        };
+        now < self.hold_start() + hold
+    }
+
+    pub(super) fn hold_start(&self) -> Instant {
+        let since = self.member.since;
+        self.hold_renewed_at.map_or(since, |at| at.max(since))
+    }
+
+    /// Returns the next time after `now` at which the host's entry may change without any input.
+    pub(super) fn next_deadline(&self, now: Instant) -> Option<Instant> {
+        let absence = self.absence.as_ref()?;
+        let grace_end = self.absent_since.map(|since| since + GRACE_TIME);
+
+        let deadlines = [absence.response_deadline(), grace_end];
+        deadlines.into_iter().flatten().filter(|at| *at > now).min()
+    }
+
+    pub(super) fn is_in_grace(&self, now: Instant) -> bool {
+        self.absent_since
+            .is_some_and(|since| now < since + GRACE_TIME)
+    }
+
+    fn is_agent_alive(&self, situation: &Situation) -> bool {
+        if self.member.status != MemberStatus::Alive || situation.deaf_at == Some(situation.now) {
+            return false;
+        }
+        let (Some(since), Some(deaf_at)) = (self.absent_since, situation.deaf_at) else {
+            return true;
+        };
+
+        // Once contact is back, gossip needs a moment to learn who has died meanwhile.
+        let has_news = self.member.since > since || self.member.last_heard > Some(since);
+        has_news || self.agent() == AgentState::Running || situation.now >= deaf_at + GRACE_TIME
+    }
+
+    fn shows_life(&self, finding: Finding, now: Instant) -> bool {
+        match finding {
+            Finding::Responding | Finding::Elsewhere => true,
+            // What has frozen the agent has probably frozen the whole host.
+            Finding::Open => {
+                self.agent() != AgentState::Frozen || self.is_confirmed || self.is_in_grace(now)
+            }
+            Finding::Pending | Finding::Down => false,
+        }
+    }
+
+    fn findings(&self, now: Instant) -> impl Iterator<Item = Finding> {
+        let findings = self
+            .absence
+            .iter()
+            .flat_map(move |absence| absence.findings(now));
+        findings.map(|(_, finding)| finding)
+    }
+
+    fn agent(&self) -> AgentState {
+        self.absence
+            .as_ref()
+            .map_or(AgentState::Unknown, |absence| absence.agent)
+    }
+
+    fn end_absence(&mut self) {
+        self.absent_since = None;
+        self.absence = None;
+    }
+}
+
+/// A cloud's metadata service has such an address.
+fn is_link_local(ip: IpAddr) -> bool {
+    match ip.to_canonical() {
+        IpAddr::V4(ip) => ip.is_link_local(),
+        IpAddr::V6(ip) => ip.is_unicast_link_local(),
+    }
+}
+
+fn describe(member: &Member) -> UsableMember {
+    UsableMember {
+        role: member.role,
+        is_draining: check_results::is_draining(member),
+        server: Arc::new(UsableServer::of(member, None)),
+    }
+}
+
+/// Until its metadata arrives, a member appears as an observer that is named after its id.
+fn is_placeholder(member: &Member) -> bool {
+    member.role == Role::Observer && member.name.as_str() == member.id.to_string()
+}

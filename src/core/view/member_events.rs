@@ -1,0 +1,304 @@
+//! Decides which events about members the handlers get, and in which order.
+//!
+//! A handler may keep its list by name, by address or by id. Replaying the events gives it the live members either way,
+//! although a container that restarts without state has its predecessor's name and address.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    sync::Arc,
+};
+
+use super::View;
+use crate::{
+    membership::{Member, MemberStatus, Membership, ReservedTag},
+    node::{NodeId, NodeName, TagKey},
+};
+
+/// The kinds of change, in the order in which they are reported.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum MemberChange {
+    Left,
+    Failed,
+    Removed,
+    /// The member is new, back or restarted, or a departed one had its name or its address.
+    Joined,
+    Updated,
+}
+
+/// Returns the changes between two member lists, in the order in which they must be reported. The local node `me` is
+/// only ever updated.
+pub fn between<'a>(
+    before: &'a Membership,
+    after: &'a Membership,
+    me: NodeId,
+) -> Vec<(MemberChange, &'a Member)> {
+    let was_live = MemberSet::of(before.active());
+    let live = MemberSet::of(after.active());
+
+    let mut changes = Vec::new();
+    for known in before.members.values().filter(|member| member.id != me) {
+        let current = after.members.get(&known.id);
+        if was_live.contains(known) {
+            changes.extend(departure(known, current, &live));
+        }
+
+        // These only repeat a departure, which is no reason to disturb a successor.
+        let repetition = match current {
+            None => Some((MemberChange::Removed, known)),
+            Some(member) if !was_live.contains(known) && has_new_departure(known, member) => {
+                Some(departure_of(member))
+            }
+            Some(_) => None,
+        };
+        changes.extend(repetition.filter(|_| !live.has_name_or_addr_of(known)));
+    }
+
+    let departed = MemberSet::of(changes.iter().map(|(_, member)| *member));
+    for member in after.members.values() {
+        let known = before.members.get(&member.id);
+        let is_unchanged =
+            known.is_some_and(|known| was_live.contains(known) && known.epoch == member.epoch);
+        let needs_join = !is_unchanged || departed.has_name_or_addr_of(member);
+
+        if member.id != me && live.contains(member) && needs_join {
+            changes.push((MemberChange::Joined, member));
+        }
+        if known.is_some_and(|known| is_updated(known, member)) {
+            changes.push((MemberChange::Updated, member));
+        }
+    }
+
+    changes.sort_by_key(|(change, _)| *change);
+    changes
+}
+
+/// Holds back the failures that an agent sees while it is cut off, for as long as those members' services work.
+/// `T` is what the caller needs to build the event later.
+#[derive(Debug)]
+pub struct HandlerGate<T> {
+    withheld: BTreeMap<(MemberChange, NodeId), (Member, T)>,
+}
+
+impl<T> Default for HandlerGate<T> {
+    fn default() -> Self {
+        Self {
+            withheld: BTreeMap::new(),
+        }
+    }
+}
+
+impl<T> HandlerGate<T> {
+    /// Returns true if the handlers get this change now.
+    pub fn admit(
+        &mut self,
+        change: MemberChange,
+        member: &Member,
+        details: T,
+        view: &View,
+    ) -> bool {
+        match change {
+            MemberChange::Failed | MemberChange::Removed => {
+                // An active member is reported as failed only if it has a successor, which is certain.
+                if !member.status.is_active() && is_in_doubt(member.id, view) {
+                    self.withheld
+                        .insert((change, member.id), (member.clone(), details));
+                    return false;
+                }
+            }
+            MemberChange::Left => self.withheld.retain(|(_, id), _| *id != member.id),
+            MemberChange::Joined => self
+                .withheld
+                .retain(|(_, id), (failed, _)| *id != member.id && failed.name != member.name),
+            MemberChange::Updated => {}
+        }
+        true
+    }
+
+    /// Returns the withheld changes that have turned out to be true. Call it before admitting newer ones.
+    pub fn release(
+        &mut self,
+        membership: &Membership,
+        view: &View,
+    ) -> Vec<(MemberChange, Member, T)> {
+        // A member that is back stays here until its join is reported, because it may fail again before that.
+        let is_confirmed = |id: &NodeId| {
+            let is_failed = membership
+                .members
+                .get(id)
+                .is_none_or(|member| member.status == MemberStatus::Failed);
+            is_failed && !is_in_doubt(*id, view)
+        };
+
+        let mut released = Vec::new();
+        for ((change, id), (member, details)) in std::mem::take(&mut self.withheld) {
+            if is_confirmed(&id) {
+                released.push((change, member, details));
+            } else {
+                self.withheld.insert((change, id), (member, details));
+            }
+        }
+        released
+    }
+}
+
+fn is_in_doubt(id: NodeId, view: &View) -> bool {
+    !view.is_complete() && view.member(id).is_some()
+}
+
+/// A set of members. Of several with the same name and address, it has only the one that started last.
+#[derive(Default)]
+struct MemberSet<'a> {
+    latest: BTreeMap<(SocketAddr, &'a NodeName), &'a Member>,
+    names: BTreeSet<&'a NodeName>,
+    addrs: BTreeSet<SocketAddr>,
+}
+
+impl<'a> MemberSet<'a> {
+    fn of(members: impl Iterator<Item = &'a Member>) -> Self {
+        let mut set = Self::default();
+        for member in members {
+            let latest = set
+                .latest
+                .entry((member.addr, &member.name))
+                .or_insert(member);
+            if member.epoch > latest.epoch {
+                *latest = member;
+            }
+            set.names.insert(&member.name);
+            set.addrs.insert(member.addr);
+        }
+        set
+    }
+
+    fn contains(&self, member: &Member) -> bool {
+        self.latest
+            .get(&(member.addr, &member.name))
+            .is_some_and(|latest| latest.id == member.id)
+    }
+
+    fn has_name_or_addr_of(&self, member: &Member) -> bool {
+        self.names.contains(&member.name) || self.addrs.contains(&member.addr)
+    }
+}
+
+/// Returns the departure of a member that was live as `known`, unless it is still live under that name and address.
+fn departure<'a>(
+    known: &'a Member,
+    current: Option<&'a Member>,
+    live: &MemberSet<'_>,
+) -> Option<(MemberChange, &'a Member)> {
+    let Some(member) = current else {
+        return Some((MemberChange::Failed, known));
+    };
+    if !live.contains(member) {
+        return Some(departure_of(member));
+    }
+
+    let has_moved = member.epoch != known.epoch && !live.contains(known);
+    has_moved.then_some((MemberChange::Left, known))
+}
+
+fn departure_of(member: &Member) -> (MemberChange, &Member) {
+    if member.status == MemberStatus::Left {
+        (MemberChange::Left, member)
+    } else {
+        (MemberChange::Failed, member)
+    }
+}
+
+fn has_new_departure(before: &Member, after: &Member) -> bool {
+    !after.status.is_active() && after.status != before.status
+}
+
+/// Returns true if a member has changed what it offers to clients. A restart is reported as a join instead.
+fn is_updated(before: &Member, after: &Member) -> bool {
+    fn visible_tags(member: &Member) -> impl Iterator<Item = (&TagKey, &String)> {
+        let is_visible = |key: &TagKey| {
+            !ReservedTag::is_internal(key) || key.as_str() == ReservedTag::Checks.name()
+        };
+        member.tags.iter().filter(move |(key, _)| is_visible(key))
+    }
+
+    if before.epoch != after.epoch || Arc::ptr_eq(&before.metadata, &after.metadata) {
+        return false;
+    }
+    before.endpoints != after.endpoints || !visible_tags(before).eq(visible_tags(after))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        MemberChange::{Failed, Joined, Left},
+        *,
+    };
+    use crate::view::tests::{start_time, web_server};
+
+    #[test]
+    fn predecessor_with_the_same_name_and_address_departs_first_and_only_once() {
+        let old = web_server(2, start_time());
+        let new = Member {
+            addr: old.addr,
+            metadata: old.metadata.clone(),
+            ..web_server(3, old.since)
+        };
+
+        assert_eq!(
+            changes(&[&old], &[&old, &new]),
+            [(Failed, old.id), (Joined, new.id)]
+        );
+        assert_eq!(changes(&[&old, &new], &[&failed(&old), &new]), []);
+        assert_eq!(changes(&[&failed(&old), &new], &[&new]), []);
+    }
+
+    #[test]
+    fn namesake_at_another_address_joins_again_after_the_departure() {
+        let old = web_server(2, start_time());
+        let new = Member {
+            metadata: old.metadata.clone(),
+            ..web_server(3, old.since)
+        };
+
+        assert_eq!(
+            changes(&[&old, &new], &[&failed(&old), &new]),
+            [(Failed, old.id), (Joined, new.id)]
+        );
+    }
+
+    #[test]
+    fn member_that_restarts_at_another_address_leaves_the_old_one() {
+        let before = web_server(2, start_time());
+        let after = Member {
+            id: before.id,
+            ..web_server(3, before.since)
+        };
+
+        assert_eq!(
+            changes(&[&before], &[&after]),
+            [(Left, before.id), (Joined, before.id)]
+        );
+    }
+
+    fn failed(member: &Member) -> Member {
+        Member {
+            status: MemberStatus::Failed,
+            ..member.clone()
+        }
+    }
+
+    fn changes(before: &[&Member], after: &[&Member]) -> Vec<(MemberChange, NodeId)> {
+        let [before, after] = [before, after].map(|members| Membership {
+            index: 0,
+            members: members
+                .iter()
+                .map(|member| (member.id, Member::clone(member)))
+                .collect(),
+        });
+        let me = web_server(1, start_time()).id;
+
+        between(&before, &after, me)
+            .into_iter()
+            .map(|(change, member)| (change, member.id))
+            .collect()
+    }
+}

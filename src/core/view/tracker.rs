@@ -1,0 +1,268 @@
+//! Keeps the [`View`] current, and asks for the probes on which it depends.
+
+use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Instant};
+
+use super::{
+    Completeness, View, ViewInputs,
+    completeness::{CompletenessRule, hears_nobody},
+    host::{GRACE_TIME, Host, Situation},
+    list_pacer::Activity,
+    probe::{Probe, ProbeId, ProbeOutcome},
+};
+use crate::{
+    membership::{MemberStatus, Membership},
+    node::NodeId,
+};
+
+/// With more live members, only agents that have clients probe, so that a service is not flooded when its agent restarts.
+const SMALL_FLEET: usize = 16;
+/// Limits the sockets that a mass failure takes.
+const MAX_PROBES_IN_FLIGHT: usize = 4_096;
+
+/// Call `update` when the members change, at `next_update`, and about once a second while the tracker `is_probing`.
+/// Start the probes from `poll_probes` after each update and at `next_probe`, and pass their outcomes to `handle_probe`.
+#[derive(Debug)]
+pub struct ViewTracker {
+    hosts: BTreeMap<NodeId, Host>,
+    rule: CompletenessRule,
+    current: Arc<View>,
+    /// The last time at which this agent heard from none of the live members.
+    deaf_at: Option<Instant>,
+    activity: Activity,
+    next_update: Option<Instant>,
+    next_probe: Option<Instant>,
+    started_probes: u64,
+    probes_in_flight: usize,
+}
+
+impl ViewTracker {
+    /// `remembered` are the members that the agent listed in its previous run.
+    pub fn new(remembered: &BTreeMap<SocketAddr, NodeId>, now: Instant) -> Self {
+        Self {
+            hosts: BTreeMap::new(),
+            rule: CompletenessRule::new(remembered.clone(), now),
+            current: Arc::default(),
+            deaf_at: None,
+            activity: Activity::Calm,
+            next_update: None,
+            next_probe: None,
+            started_probes: 0,
+            probes_in_flight: 0,
+        }
+    }
+
+    pub fn current(&self) -> &Arc<View> {
+        &self.current
+    }
+
+    pub fn is_listed(&self, id: NodeId) -> bool {
+        self.hosts.get(&id).is_some_and(|host| host.is_listed)
+    }
+
+    pub fn activity(&self) -> Activity {
+        self.activity
+    }
+
+    pub fn is_probing(&self) -> bool {
+        self.next_probe.is_some() || self.probes_in_flight > 0
+    }
+
+    pub fn next_update(&self) -> Option<Instant> {
+        self.next_update
+    }
+
+    pub fn next_probe(&self) -> Option<Instant> {
+        self.next_probe
+            .filter(|_| self.probes_in_flight < MAX_PROBES_IN_FLIGHT)
+    }
+
+    /// Updates the view, and returns true if it has changed.
+    pub fn update(&mut self, inputs: &ViewInputs<'_>, now: Instant) -> bool {
+        self.follow_members(inputs.membership, now);
+        self.mark_replaced_hosts();
+        self.update_absences(inputs, now);
+
+        let view = self.build_view(inputs, now);
+        self.activity = self.assess_activity(now);
+        self.next_update = self
+            .hosts
+            .values()
+            .filter_map(|host| host.next_deadline(now))
+            .min();
+        self.next_probe = self.earliest_probe();
+
+        if view == *self.current {
+            return false;
+        }
+        self.current = Arc::new(view);
+        true
+    }
+
+    /// Returns the probes to start now.
+    pub fn poll_probes(&mut self, now: Instant) -> Vec<Probe> {
+        let mut probes = Vec::new();
+        if self.next_probe().is_none_or(|at| now < at) {
+            return probes;
+        }
+
+        for host in self.hosts.values_mut() {
+            while self.probes_in_flight < MAX_PROBES_IN_FLIGHT
+                && let Some(absence) = &mut host.absence
+                && let Some(probe) = absence.poll_probe(self.started_probes, now)
+            {
+                self.started_probes += 1;
+                self.probes_in_flight += 1;
+                probes.push(probe);
+            }
+            self.next_update = earlier(self.next_update, host.next_deadline(now));
+        }
+
+        self.next_probe = self.earliest_probe();
+        probes
+    }
+
+    /// Records an outcome. That of a probe whose member has returned meanwhile has no effect.
+    pub fn handle_probe(&mut self, id: ProbeId, outcome: ProbeOutcome, now: Instant) {
+        if outcome != ProbeOutcome::Connected {
+            self.probes_in_flight -= 1;
+        }
+
+        let is_cut_off = self.is_cut_off();
+        let Some(absence) = self
+            .hosts
+            .get_mut(&id.member)
+            .and_then(|host| host.absence.as_mut())
+        else {
+            return;
+        };
+        if absence.handle_outcome(id.number, outcome, is_cut_off) {
+            self.next_update = Some(now);
+        }
+        self.next_probe = earlier(self.next_probe, absence.next_probe());
+    }
+
+    fn is_cut_off(&self) -> bool {
+        self.current.completeness == Completeness::CutOff
+    }
+
+    fn earliest_probe(&self) -> Option<Instant> {
+        self.hosts
+            .values()
+            .filter_map(|host| host.absence.as_ref()?.next_probe())
+            .min()
+    }
+
+    fn follow_members(&mut self, membership: &Membership, now: Instant) {
+        let members = &membership.members;
+        for member in members.values() {
+            if let Some(host) = self.hosts.get_mut(&member.id) {
+                host.handle_member(member);
+            } else {
+                let host = Host::new(member, self.rule.remembers(member));
+                self.hosts.insert(member.id, host);
+            }
+        }
+
+        // An agent that is cut off may reap members that are alive.
+        let keeps_removed = !self.current.is_complete();
+        self.hosts
+            .retain(|id, host| members.contains_key(id) || (keeps_removed && host.is_expected));
+        for (id, host) in &mut self.hosts {
+            if !members.contains_key(id) {
+                host.handle_removal(now);
+            }
+        }
+    }
+
+    fn update_absences(&mut self, inputs: &ViewInputs<'_>, now: Instant) {
+        if hears_nobody(inputs, now) {
+            self.deaf_at = Some(now);
+        }
+
+        let live_members = inputs.membership.active().count();
+        let situation = Situation {
+            is_cut_off: self.is_cut_off(),
+            is_alone: live_members == 1,
+            deaf_at: self.deaf_at,
+            probes_services: inputs.has_clients || live_members <= SMALL_FLEET,
+            now,
+        };
+        for host in self.hosts.values_mut() {
+            host.update_absence(inputs, &situation);
+        }
+    }
+
+    fn build_view(&mut self, inputs: &ViewInputs<'_>, now: Instant) -> View {
+        let completeness = self
+            .rule
+            .update(self.current.completeness, inputs, &self.hosts, now);
+        let is_cut_off = completeness == Completeness::CutOff;
+        let has_lost_only_gossip = is_cut_off
+            && self
+                .hosts
+                .values()
+                .any(|host| host.is_unaccounted_for() && host.is_serving(now));
+
+        let mut members = Vec::new();
+        for host in self.hosts.values_mut() {
+            let usable = host.usable(has_lost_only_gossip, now);
+            host.record_listing(usable.is_some(), completeness);
+            members.extend(usable);
+        }
+        members.sort_by(|one, other| (&one.name, one.id).cmp(&(&other.name, other.id)));
+
+        let lists_others = members.iter().any(|member| member.id != inputs.me.id);
+        View {
+            completeness,
+            is_sole_survivor: is_cut_off && !lists_others,
+            members,
+        }
+    }
+
+    fn assess_activity(&self, now: Instant) -> Activity {
+        let of_host = |host: &Host| {
+            let is_recent = now < host.member.since + GRACE_TIME;
+            match host.member.status {
+                MemberStatus::Alive | MemberStatus::Suspect if host.is_in_grace(now) => {
+                    Activity::Unsettled
+                }
+                MemberStatus::Failed if host.has_pending_probe(now) => Activity::Unsettled,
+                MemberStatus::Failed if is_recent && host.absence.is_some() => {
+                    Activity::AfterFailure
+                }
+                MemberStatus::Alive
+                | MemberStatus::Suspect
+                | MemberStatus::Failed
+                | MemberStatus::Left => Activity::Calm,
+            }
+        };
+        self.hosts
+            .values()
+            .map(of_host)
+            .max()
+            .unwrap_or(Activity::Calm)
+    }
+
+    /// Marks the absent hosts whose gossip address a later agent has, as after a restart without state. That agent
+    /// speaks for the services there.
+    fn mark_replaced_hosts(&mut self) {
+        let mut latest = BTreeMap::new();
+        for host in self.hosts.values().filter(|host| host.has_metadata) {
+            let rank = (host.member.status == MemberStatus::Alive, host.member.epoch);
+            let best = latest.entry(host.member.addr).or_insert(rank);
+            *best = rank.max(*best);
+        }
+
+        for host in self.hosts.values_mut() {
+            let rank = (false, host.member.epoch);
+            let has_successor = latest
+                .get(&host.member.addr)
+                .is_some_and(|best| *best > rank);
+            host.is_replaced = has_successor && !host.member.status.is_active();
+        }
+    }
+}
+
+fn earlier(one: Option<Instant>, other: Option<Instant>) -> Option<Instant> {
+    [one, other].into_iter().flatten().min()
+}

@@ -1,0 +1,194 @@
+//! Simulates one web host: its service, the check that its own agent runs, and its response to a probe.
+
+use std::time::Instant;
+
+use chronik_core::{
+    membership::{BootstrapSummary, Metadata, ReservedTag},
+    node::{EndpointName, Endpoints, Role, Tags},
+    view::{
+        check_results::{self, CheckResults, CheckState},
+        own_check::{DEFAULT_TIMEOUT, OwnCheck},
+        probe::{ProbeKind, ProbeOutcome},
+    },
+};
+
+use crate::world::{HostIndex, Simulation};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Check {
+    Http,
+    /// An HTTP check of release 0.7.0, which announces only its result.
+    UnannouncedHttp,
+    Tcp,
+    Unchecked,
+    NoEndpoint,
+}
+
+impl Check {
+    pub(super) const MIX: [Self; 7] = [
+        Self::Http,
+        Self::Http,
+        Self::Http,
+        Self::UnannouncedHttp,
+        Self::Tcp,
+        Self::Unchecked,
+        Self::NoEndpoint,
+    ];
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Service {
+    Working,
+    Stopped,
+    /// The kernel accepts connections, and nothing answers.
+    Frozen,
+    /// It answers with status 503.
+    Failing,
+    PoweredOff,
+    /// Another web server has the address, and answers with this status.
+    Stranger(u16),
+}
+
+pub(super) struct WebHost {
+    pub(super) index: HostIndex,
+    pub(super) name: String,
+    pub(super) check: Check,
+    pub(super) service: Service,
+    pub(super) is_isolated: bool,
+    pub(super) is_gossip_blocked: bool,
+    pub(super) is_leaving: bool,
+    own_check: OwnCheck,
+    check_starts_at: Instant,
+    state: CheckState,
+}
+
+impl WebHost {
+    pub(super) fn new(index: HostIndex, check: Check, now: Instant) -> Self {
+        Self {
+            index,
+            name: format!("web-{index}"),
+            check,
+            service: Service::Working,
+            is_isolated: false,
+            is_gossip_blocked: false,
+            is_leaving: false,
+            own_check: OwnCheck::default(),
+            check_starts_at: now,
+            state: CheckState::Passing,
+        }
+    }
+
+    pub(super) fn reaches(&self, other: &Self) -> bool {
+        let have_power =
+            self.service != Service::PoweredOff && other.service != Service::PoweredOff;
+        have_power && self.is_isolated == other.is_isolated
+    }
+
+    pub(super) fn gossips_with(&self, other: &Self) -> bool {
+        let is_blocked = self.is_gossip_blocked || other.is_gossip_blocked;
+        self.index == other.index || (self.reaches(other) && !is_blocked)
+    }
+
+    pub(super) fn has_working_agent(&self, world: &Simulation) -> bool {
+        world.is_running(self.index) && !world.is_paused(self.index) && !self.is_leaving
+    }
+
+    /// Returns what a probe from the host `from` finds.
+    pub(super) fn respond(
+        &self,
+        kind: &ProbeKind,
+        from: &Self,
+        world: &Simulation,
+    ) -> ProbeOutcome {
+        if !from.reaches(self) {
+            return ProbeOutcome::Unreachable;
+        }
+
+        match (kind, self.service) {
+            (ProbeKind::Agent, _) if !from.gossips_with(self) => ProbeOutcome::Unreachable,
+            (ProbeKind::Agent, _) if !world.is_running(self.index) => ProbeOutcome::Refused,
+            (ProbeKind::Agent, _) if world.is_paused(self.index) => ProbeOutcome::Hung,
+            (ProbeKind::Agent, _) => ProbeOutcome::Closed,
+            (_, Service::PoweredOff) => ProbeOutcome::Unreachable,
+            (_, Service::Stopped) => ProbeOutcome::Refused,
+            (ProbeKind::Port, _) => ProbeOutcome::Open { was_seen: false },
+            (ProbeKind::Http { .. }, Service::Working) => ProbeOutcome::Status(200),
+            (ProbeKind::Http { .. }, Service::Frozen) => ProbeOutcome::Hung,
+            (ProbeKind::Http { .. }, Service::Failing) => ProbeOutcome::Status(503),
+            (ProbeKind::Http { .. }, Service::Stranger(status)) => ProbeOutcome::Status(status),
+        }
+    }
+
+    /// Runs the check as an agent does before it joins.
+    pub(super) fn check_once(&mut self, now: Instant) {
+        self.own_check = OwnCheck::default();
+        self.check_starts_at = now;
+
+        let state = self.own_check.handle_result(self.passes_own_check());
+        self.state = state.unwrap_or(CheckState::Failing);
+    }
+
+    pub(super) fn run_own_check(&mut self, world: &mut Simulation) {
+        if world.now < self.check_starts_at {
+            return;
+        }
+        if !self.has_working_agent(world) {
+            self.check_starts_at = world.now;
+            return;
+        }
+
+        let has_passed = self.passes_own_check();
+        let hangs = !has_passed && self.service == Service::Frozen;
+        if hangs && world.now < self.check_starts_at + DEFAULT_TIMEOUT {
+            return;
+        }
+
+        self.check_starts_at = OwnCheck::next_start(self.check_starts_at);
+        if let Some(state) = self.own_check.handle_result(has_passed)
+            && state != self.state
+        {
+            self.state = state;
+            world
+                .drive_gossip(self.index, |gossip, now| {
+                    gossip.set_metadata(self.metadata(), now)
+                })
+                .unwrap();
+        }
+    }
+
+    pub(super) fn metadata(&self) -> Metadata {
+        let web: EndpointName = "web".parse().unwrap();
+        let mut endpoints = Endpoints::new();
+        if self.check != Check::NoEndpoint {
+            let ip = Simulation::addr_of(self.index).ip();
+            endpoints.insert(web.clone(), format!("{ip}:8080"));
+        }
+
+        let mut tags = Tags::new();
+        if !matches!(self.check, Check::Unchecked | Check::NoEndpoint) {
+            let results = CheckResults::from([(web, self.state)]);
+            let announced = check_results::encode(&results, &endpoints, false);
+            ReservedTag::Checks.write(&mut tags, announced.as_deref());
+        }
+        if self.check == Check::Http {
+            ReservedTag::CheckSpecs.write(&mut tags, Some("web=http/health"));
+        }
+
+        Metadata {
+            name: self.name.parse().unwrap(),
+            role: Role::Server,
+            expect: None,
+            endpoints,
+            tags,
+            founding: BootstrapSummary::default(),
+        }
+    }
+
+    fn passes_own_check(&self) -> bool {
+        match self.check {
+            Check::Http | Check::UnannouncedHttp => self.service == Service::Working,
+            Check::Tcp => self.service != Service::Stopped,
+            Check::Unchecked | Check::NoEndpoint => true,
+        }
+    }
+}
