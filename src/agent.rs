@@ -11,6 +11,7 @@ mod event_loop;
 mod events;
 mod future_start;
 mod key_reload;
+mod member_servers;
 mod membership_rpc;
 mod next_start;
 mod peer_cache;

@@ -14,7 +14,7 @@ use chronik_core::{
     membership::{Membership, ReservedTag},
     mode::shows_server,
     node::NodeId,
-    view::check_results,
+    view::{View, announced_check, check_results},
 };
 use chronik_rules::planner::SharedState;
 use tokio::sync::watch;
@@ -22,6 +22,7 @@ use tokio::sync::watch;
 use super::{
     cloud_tags::Location,
     events::{dispatch::Dispatcher, server_changes::ServerChanges, snapshot_diff::SnapshotDiffer},
+    member_servers,
     snapshot_schedule::SnapshotSchedule,
     view_driver::ViewDriver,
     wait_reason_log::ReasonLog,
@@ -34,6 +35,7 @@ use crate::{
     os::quota::QuotaUsage,
     retry_join::{ProviderPoller, SeedUpdate},
     servers::PolledServerStatus,
+    services::server_list::ShownServers,
     snapshot::{
         AgentStartupInfo, Discovery, FullSnapshot, MemberVersions, ProviderReport, Snapshot,
         StateWriteStats,
@@ -151,7 +153,7 @@ impl Publisher {
             let own_checks = self.channels.endpoint_checks.borrow();
             (own_checks.results(), own_checks.announced())
         };
-        let check_specs = chronik_core::view::announced_check::encode(&announced);
+        let check_specs = announced_check::encode(&announced);
         let checks = check_results::encode(
             &results,
             &machine.gossip().own_metadata().endpoints,
@@ -369,14 +371,9 @@ impl Publisher {
         let Assessment {
             status,
             notices: operator_notices,
-            servers,
             has_changed: has_new_status,
         } = self.operator.assess(&next, &view, now);
-        let servers = if next.leaving {
-            last.servers.clone()
-        } else {
-            last.servers.next(servers, &view)
-        };
+        let servers = self.list_servers(&next, machine, &view);
 
         let mut notices = self.differ.diff(&last, &next, &status);
         notices.extend(operator_notices);
@@ -412,6 +409,19 @@ impl Publisher {
         self.replace_snapshot(full, has_new_answers);
 
         self.handlers.dispatch(new_events, &self.latest);
+    }
+
+    fn list_servers(&mut self, next: &Snapshot, machine: &Machine, view: &View) -> ShownServers {
+        if next.leaving {
+            return self.latest.servers.clone();
+        }
+
+        let list = if member_servers::applies(next, machine.voter_list().source, view) {
+            member_servers::list(next, view)
+        } else {
+            self.operator.usable_servers(next, view)
+        };
+        self.latest.servers.next(list, view)
     }
 
     fn replace_snapshot(&mut self, next: FullSnapshot, has_new_answers: bool) {

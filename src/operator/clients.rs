@@ -17,6 +17,5 @@
 pub(crate) mod command;
 pub(crate) mod endpoint;
 pub(crate) mod health;
-pub(super) mod live_servers;
 pub(super) mod own_claim;
 pub(super) mod usable_servers;

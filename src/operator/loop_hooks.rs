@@ -21,7 +21,6 @@ use tokio::sync::{mpsc, watch};
 use super::{
     backup::{state::RecoveryQuery, task::host_update::PendingUpdate},
     clients::{
-        live_servers,
         own_claim::own_claim,
         usable_servers::{self, UsableServers},
     },
@@ -61,7 +60,6 @@ pub(crate) enum RecoveryInput {
 pub(crate) struct Assessment {
     pub(crate) status: Status,
     pub(crate) notices: Vec<Event>,
-    pub(crate) servers: Result<ServerList, ServersUnknown>,
     /// True if the status has changed.
     pub(crate) has_changed: bool,
 }
@@ -244,7 +242,7 @@ impl LoopHooks {
         }
     }
 
-    /// Updates the planner's verdict to show, the status and the servers that clients can use, before `next` is
+    /// Updates the planner's verdict to show and the status, before `next` is
     /// published. The notices report completed membership changes and a recovery.
     pub(crate) fn assess(&mut self, next: &Snapshot, view: &View, now: Instant) -> Assessment {
         self.state
@@ -260,12 +258,6 @@ impl LoopHooks {
         };
         let status = self.status.assess(sources);
 
-        let servers = if live_servers::applies(sources, view) {
-            live_servers::list(view)
-        } else {
-            self.servers.list(sources, view)
-        };
-
         let changes = self.change_events.update(
             &repair.shared.history,
             &next.membership,
@@ -276,9 +268,22 @@ impl LoopHooks {
         Assessment {
             status,
             notices: Vec::from_iter(changes),
-            servers,
             has_changed: self.status.has_changed,
         }
+    }
+
+    /// Returns the voters' servers that clients should use. Call it after `assess`.
+    pub(crate) fn usable_servers(
+        &mut self,
+        next: &Snapshot,
+        view: &View,
+    ) -> Result<ServerList, ServersUnknown> {
+        let sources = Sources {
+            snapshot: next,
+            state: &self.state,
+            repair: &self.state.repair.get(),
+        };
+        self.servers.list(sources, view)
     }
 
     /// Returns the members whose servers work according to the last verdict.

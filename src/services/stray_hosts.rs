@@ -14,13 +14,9 @@ pub(crate) fn expects_cluster(member: &Member, bootstrap: &Status) -> bool {
     shows_server(member) || (member.expect.is_some() && bootstrap.cluster.is_none())
 }
 
-/// Returns the sorted names of the stray hosts among the members that are present. There are none if they would
+/// Returns the sorted names of the live stray hosts. There are none if they would
 /// outnumber the plain ones, as in the first start of a cluster.
-pub(crate) fn names(
-    membership: &Membership,
-    bootstrap: &Status,
-    is_present: impl Fn(&Member) -> bool,
-) -> Vec<String> {
+pub(crate) fn names(membership: &Membership, bootstrap: &Status) -> Vec<String> {
     let cluster = bootstrap.cluster.as_ref();
     if cluster.is_some_and(|cluster| cluster.established) {
         return Vec::new();
@@ -28,12 +24,11 @@ pub(crate) fn names(
 
     let mut strays = Vec::new();
     let mut plain_count = 0;
-    for member in membership.members.values() {
-        if !expects_cluster(member, bootstrap) {
-            let is_plain = member.role == Role::Server && member.expect.is_none();
-            plain_count += usize::from(is_plain && member.status.is_active());
-        } else if is_present(member) {
+    for member in membership.active() {
+        if expects_cluster(member, bootstrap) {
             strays.push(member.name.to_string());
+        } else if member.role == Role::Server && member.expect.is_none() {
+            plain_count += 1;
         }
     }
     if strays.len() > plain_count {

@@ -115,7 +115,7 @@ def test_nginx_follows_the_working_endpoints(cluster):
 
     for host in (first, second, third):
         host.kill("web")
-    empty = ["upstream web {", "    server 127.0.0.1:1 down;", "}"]
+    empty = ["upstream web {", "    server 127.0.0.1:1 down fail_timeout=2s;", "}"]
     wait_for_lines([proxy], empty, "/etc/nginx/conf.d/upstream.conf")
     proxy.check("nginx -t")
 

@@ -181,6 +181,8 @@ impl Absence {
         match outcome {
             ProbeOutcome::Connected => return,
             ProbeOutcome::Refused => self.agent = AgentState::Stopped,
+            // An agent that is starting opens its port some time before it answers there.
+            ProbeOutcome::Hung if self.agent == AgentState::Stopped => {}
             ProbeOutcome::Hung => self.agent = AgentState::Frozen,
             ProbeOutcome::Closed | ProbeOutcome::Open { .. } | ProbeOutcome::Status(_) => {
                 self.agent = AgentState::Running

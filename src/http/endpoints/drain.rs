@@ -117,10 +117,7 @@ async fn wait_for_announcement(handle: &Handle, is_draining: bool) -> Result<Ins
 /// Fails while a stray host holds up the list of servers, because handlers then keep the last one, with this host in it.
 fn require_current_lists(handle: &Handle) -> Result<(), Problem> {
     let snapshot = handle.snapshot();
-    let view = handle.view();
-    let strays = stray_hosts::names(&snapshot.membership, &snapshot.founding, |member| {
-        view.members.iter().any(|usable| usable.id == member.id)
-    });
+    let strays = stray_hosts::names(&snapshot.membership, &snapshot.founding);
 
     let may_be_listed = snapshot.myself().is_some_and(|me| {
         me.role == Role::Server && !stray_hosts::expects_cluster(me, &snapshot.founding)

@@ -39,9 +39,7 @@ pub(super) fn problems(snapshot: &Snapshot) -> Vec<Problem> {
 }
 
 fn stray_hosts_note(snapshot: &Snapshot) -> Option<Problem> {
-    let strays = stray_hosts::names(&snapshot.membership, &snapshot.founding, |member| {
-        member.status.is_active()
-    });
+    let strays = stray_hosts::names(&snapshot.membership, &snapshot.founding);
     if strays.is_empty() {
         return None;
     }
