@@ -309,7 +309,8 @@ impl GossipComponents {
                 merge::merge_members(members, dissemination, &context, &mut out)
             }
             Action::SuspectDeclared(member) => {
-                detector::suspect_declared(&member.peer, member.incarnation, &context, &mut out)
+                self.detector
+                    .suspect_declared(&member.peer, member.incarnation, &context, &mut out)
             }
             Action::HandleOwnEntry(claim) => self.handle_own_entry(claim, &mut out, now),
             Action::HandleForeignGeneration(proof) => {

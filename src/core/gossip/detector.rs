@@ -33,6 +33,7 @@ use std::{
 
 use rand::rngs::StdRng;
 
+pub(super) use self::probe::{PathStats, Transport};
 use self::{
     confirmations::Confirmations,
     extra_probe::{ExtraProbes, ProbeAnswer, ProbePurpose},
@@ -41,16 +42,11 @@ use self::{
     one_way_link::OneWayDetector,
     peer_requested_probe::{ConfirmProbe, ConfirmProbes},
     probe::{Probes, SwimProbeOutcome},
-    suspicion::{Suspicion, SuspicionTimeouts},
+    suspicion::{CONFIRMATIONS, Suspicion, SuspicionTimeouts},
     suspicion_messages::{
-        accusing_ping, confirm_recent_failure, notify_members, notify_suspect,
-        request_confirmations,
+        accusing_ping, confirm_failure, notify_members, notify_suspect, request_confirmations,
     },
     sweep::Sweeps,
-};
-pub(super) use self::{
-    probe::{PathStats, Transport},
-    suspicion::suspect_declared,
 };
 use super::{
     identity::peer::Peer,
@@ -307,7 +303,7 @@ impl Detector {
     ///
     /// - The member is no longer suspect at that incarnation, for example because it has refuted. The suspicion is
     ///   closed.
-    /// - The timeout has not passed. The suspect is notified again if that is due, and the next review is scheduled.
+    /// - The timeout has not passed. Messages that may have been lost are repeated, and the next review is scheduled.
     /// - This node appears to be, or to have just been, cut off from the network. The timeout starts again.
     /// - There is reason to doubt the failure. The timeout starts again, a limited number of times.
     /// - Otherwise the member is declared failed.
@@ -339,8 +335,7 @@ impl Detector {
         }
 
         if self.deadline(suspicion, context) > context.now {
-            self.notify_again_if_due(&id, context, out);
-            self.schedule_review(&id, context, out);
+            self.continue_suspicion(id, context, rng, out);
             return;
         }
 
@@ -388,21 +383,33 @@ impl Detector {
         });
     }
 
-    /// Notifies a suspect again at intervals: the earlier datagram may have been lost, or dropped by a flooded host.
-    fn notify_again_if_due(
+    /// Repeats the messages of a suspicion that has not timed out, and schedules its next review.
+    fn continue_suspicion(
         &mut self,
-        id: &NodeId,
+        id: NodeId,
         context: &GossipContext<'_>,
+        rng: &mut StdRng,
         out: &mut Vec<Action>,
     ) {
-        let Some(suspicion) = self.open_suspicions.get_mut(id) else {
+        let Some(suspicion) = self.open_suspicions.get_mut(&id) else {
             return;
         };
 
+        let confirmers = self
+            .confirmations
+            .evidence(&suspicion.accused, suspicion.incarnation);
+        let needed = CONFIRMATIONS.min(context.size().saturating_sub(2));
+        if confirmers.len() < needed && suspicion.take_second_request(context) {
+            self.restart_suspicion(id, context, rng, out);
+            return;
+        }
+
+        // The earlier notification may have been lost, or dropped by a flooded host.
         if suspicion.last_notified + context.timing.notify_interval() <= context.now {
             suspicion.last_notified = context.now;
             out.push(notify_suspect(&suspicion.accused, suspicion.incarnation));
         }
+        self.schedule_review(&id, context, out);
     }
 
     /// Restarts a suspicion's timeout, notifies the suspect, and asks other members to probe it again.
@@ -440,7 +447,7 @@ impl Detector {
     /// Starts probing a member over both UDP and TCP, because the node `asker` suspects it and wants a second opinion.
     ///
     /// No probe is needed if the member has already refuted the suspicion: `asker` is sent its current state. Nor is
-    /// there one if the member is not active here; if it has just been declared failed, `asker` is sent a confirmation.
+    /// there one if the member is not active here; if it has been declared failed, `asker` is sent a confirmation.
     pub(super) fn start_confirm_probe(
         &mut self,
         asker: Peer,
@@ -452,7 +459,7 @@ impl Detector {
         let Some(known) = context.members.active_state(accused) else {
             // Sweeps are disabled only in simulations of release 0.4.0.
             if self.sweeps.is_enabled() {
-                out.extend(confirm_recent_failure(asker, accused, context));
+                out.extend(confirm_failure(asker, accused, context));
             }
             return;
         };
@@ -656,10 +663,8 @@ impl Detector {
             // limits; the sweep then probes the member later.
             let has_room = self.open_suspicions.len() < MAX_PENDING;
             let is_left_to_sweep = self.sweeps.try_defer(accused.id, has_room);
-            // `suspect_declared` does nothing unless the member is alive and has not refuted, nor just after this node
-            // has rejoined.
             if !is_left_to_sweep {
-                suspect_declared(&accused, incarnation, context, out);
+                self.suspect_declared(&accused, incarnation, context, out);
             }
             return;
         };
@@ -681,6 +686,55 @@ impl Detector {
             };
             out.push(Action::ScheduleAt(refute_deadline, event));
         }
+    }
+
+    /// Checks a member that another node lists as failed. That claim alone never fails the member, which gets a chance to
+    /// refute it.
+    pub(super) fn suspect_declared(
+        &mut self,
+        accused: &Peer,
+        declared_incarnation: u16,
+        context: &GossipContext<'_>,
+        out: &mut Vec<Action>,
+    ) {
+        let Some(known) = context.members.active_state(accused) else {
+            return;
+        };
+        let has_refuted = known.incarnation > declared_incarnation;
+        if has_refuted {
+            return;
+        }
+
+        let is_suspect = known.status == SwimStatus::Suspect;
+        if is_suspect && let Some(suspicion) = self.open_suspicions.get_mut(&accused.id) {
+            suspicion.record_lost_request();
+            return;
+        }
+        if !is_suspect && !context.is_settling {
+            out.push(Action::Suspect(SuspicionReport {
+                accused: known.peer,
+                incarnation: declared_incarnation,
+                evidence: Evidence::Silent,
+                source: SuspicionSource::Declaration,
+            }));
+            return;
+        }
+
+        // After a partition most claims are outdated, and the verdict on a suspect is usually on its way. A ping finds the
+        // exceptions without spreading a suspicion.
+        let heard = context.members.heard(&accused.id);
+        let was_just_heard =
+            heard.is_some_and(|heard| context.now < heard.at + context.timing.suspicion);
+        if !was_just_heard && self.pending() < MAX_PENDING {
+            self.extra_probes.forget_if_expired(&accused.id);
+            self.extra_probes
+                .start(known.peer, ProbePurpose::CheckDeclaration, context, out);
+        }
+    }
+
+    /// Returns the number of open suspicions and extra probes.
+    fn pending(&self) -> usize {
+        self.extra_probes.pending() + self.open_suspicions.len()
     }
 
     /// Returns true if this node has an open suspicion of `accused` because of another node's declaration. That
@@ -924,8 +978,7 @@ impl Detector {
         out: &mut Vec<Action>,
     ) {
         // Open probes and suspicions limit the round, except for the voters, which are probed regardless.
-        let pending = self.extra_probes.pending() + self.open_suspicions.len();
-        let room = MAX_PENDING.saturating_sub(pending);
+        let room = MAX_PENDING.saturating_sub(self.pending());
         let is_pending =
             |id: &NodeId| self.extra_probes.contains(id) || self.open_suspicions.contains_key(id);
         // `None` means that the sweep has ended, so no further round is scheduled.

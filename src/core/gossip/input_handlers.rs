@@ -212,8 +212,16 @@ impl Gossip {
             return;
         }
 
+        let incarnation = self.parts.swim.incarnation();
         self.apply_packet(packet, transport, now);
         self.parts.dispatch(now);
+
+        // A rumour is gossiped for about half a second, so a node that was away for long enough to be suspected may have
+        // missed some. The bearer of the suspicion was on the other side.
+        let has_refuted = self.parts.swim.incarnation() > incarnation;
+        if has_refuted {
+            self.run_actions([Action::sync(sender.addr())], now);
+        }
     }
 
     /// Schedules a request for the signed records of generations that the peer at `addr` has mentioned.

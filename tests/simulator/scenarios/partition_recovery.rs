@@ -3,7 +3,10 @@
 
 use std::time::Duration;
 
-use chronik_core::{gossip::Timing, membership::MemberStatus::Failed};
+use chronik_core::{
+    gossip::Timing,
+    membership::MemberStatus::{Alive, Failed, Suspect},
+};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 use crate::{
@@ -297,5 +300,253 @@ fn node_rejoins_peers_that_restarted_and_forgot_it() {
 
         let rejoined = world.run_until(6 * SECOND, |world| world.all_agree(&nodes));
         assert!(rejoined.is_some(), "seed {seed}");
+    }
+}
+
+/// How some hosts lose contact with the rest.
+#[derive(Debug, Clone, Copy)]
+enum Outage {
+    Partition,
+    Pause,
+}
+
+impl Outage {
+    fn begin(self, world: &mut Simulation, absent: &[HostIndex], rest: &[HostIndex]) {
+        match self {
+            Self::Partition => world.cut(absent, rest),
+            Self::Pause => absent.iter().for_each(|node| world.pause(*node)),
+        }
+    }
+
+    /// Ends the outage. The `dead` hosts stay off the network.
+    fn end(self, world: &mut Simulation, live: &[HostIndex], dead: &[HostIndex]) {
+        match self {
+            Self::Partition => {
+                world.heal();
+                world.cut(dead, live);
+            }
+            Self::Pause => {
+                for node in live {
+                    if world.is_paused(*node) {
+                        world.resume(*node);
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// An outage of the first `absent` of `count` hosts.
+#[derive(Debug, Clone, Copy)]
+struct OutageCase {
+    count: usize,
+    absent: usize,
+    outage: Outage,
+    length: Duration,
+    seed: u64,
+}
+
+/// Returns the outages of one host and of a third of the fleet, for each of the lengths in `seconds`.
+fn outage_cases(count: usize, seconds: &[u32], seeds: u64) -> Vec<OutageCase> {
+    let mut kinds = vec![(Outage::Partition, 1), (Outage::Pause, 1)];
+    if count / 3 > 1 {
+        kinds.push((Outage::Partition, count / 3));
+    }
+
+    let mut cases = Vec::new();
+    for (outage, absent) in kinds {
+        for length in seconds.iter().map(|seconds| *seconds * SECOND) {
+            let case = |seed| OutageCase {
+                count,
+                absent,
+                outage,
+                length,
+                seed,
+            };
+            cases.extend((0..seed_count::scaled(seeds)).map(case));
+        }
+    }
+    cases
+}
+
+/// Measures all cases, and then fails with those that took longer than `limit`, or did not finish.
+#[track_caller]
+fn assert_each_within(
+    limit: Duration,
+    cases: &[OutageCase],
+    measure: fn(OutageCase) -> Option<Duration>,
+) {
+    let times = cases.iter().map(|case| (case, measure(*case)));
+    let slow: Vec<_> = times
+        .inspect(|(case, took)| eprintln!("{case:?}: {took:.2?}"))
+        .filter(|(_, took)| took.is_none_or(|took| took > limit))
+        .collect();
+    assert!(slow.is_empty(), "{slow:.2?}");
+}
+
+/// Stops hosts so that they refuse no connection.
+fn power_off(world: &mut Simulation, dead: &[HostIndex], nodes: &[HostIndex]) {
+    world.cut(dead, nodes);
+    for node in dead {
+        world.crash(*node);
+    }
+}
+
+/// Hosts on both sides lose power during an outage. Returns the time from its end until all list them as failed.
+fn time_until_deaths_are_known(case: OutageCase) -> Option<Duration> {
+    let (mut world, nodes) = cluster(case.seed, case.count);
+    world.run_for(10 * SECOND);
+    let (absent, rest) = nodes.split_at(case.absent);
+    let dead = [&absent[..case.absent / 4], &rest[..case.count.div_ceil(12)]].concat();
+    let mut live = nodes.clone();
+    live.retain(|node| !dead.contains(node));
+
+    case.outage.begin(&mut world, absent, rest);
+    world.run_for(case.length / 4);
+    power_off(&mut world, &dead, &nodes);
+    world.run_for(case.length * 3 / 4);
+    case.outage.end(&mut world, &live, &dead);
+
+    let are_failed = |world: &Simulation| {
+        dead.iter()
+            .all(|node| world.all_report_status(&live, *node, Failed))
+    };
+    let took = world.run_until(10 * SECOND, |world| {
+        are_failed(world) && world.all_know_each_other(&live)
+    })?;
+
+    world.run_for(3 * SECOND);
+    assert!(are_failed(&world), "{case:?}: a dead host has returned");
+    let sides: (Vec<_>, Vec<_>) = live.iter().partition(|node| absent.contains(node));
+    for side in <[_; 2]>::from(sides) {
+        let false_failure = first_failure_among(&side, &world.history.changes);
+        assert_eq!(false_failure, None, "{case:?}");
+    }
+    Some(took)
+}
+
+#[test]
+fn deaths_are_known_after_outage_in_small_fleet() {
+    let seconds = [1, 2, 4, 15, 28, 120];
+    let cases = [
+        outage_cases(3, &seconds, 64),
+        outage_cases(12, &seconds, 32),
+    ];
+    assert_each_within(4 * SECOND, &cases.concat(), time_until_deaths_are_known);
+}
+
+#[test]
+fn deaths_are_known_after_outage_in_large_fleet() {
+    let cases = outage_cases(60, &[1, 4, 40], 3);
+    assert_each_within(4 * SECOND, &cases, time_until_deaths_are_known);
+}
+
+/// Hosts change a tag during an outage. Returns the time from its end until all list each other as alive, with those tags.
+fn time_until_lists_are_current(case: OutageCase) -> Option<Duration> {
+    let (mut world, nodes) = cluster(case.seed, case.count);
+    world.run_for(10 * SECOND);
+    let (absent, rest) = nodes.split_at(case.absent);
+    let mut changing = vec![absent[0], rest[0]];
+
+    case.outage.begin(&mut world, absent, rest);
+    changing.retain(|node| !world.is_paused(*node));
+    for node in &changing {
+        world.drive_gossip(*node, |gossip, now| {
+            let mut metadata = gossip.own_metadata().clone();
+            metadata
+                .tags
+                .insert("colour".parse().unwrap(), "green".to_owned());
+            gossip.set_metadata(metadata, now).unwrap();
+        });
+    }
+    world.run_for(case.length);
+    case.outage.end(&mut world, &nodes, &[]);
+
+    let is_current = |world: &Simulation, owner: HostIndex| {
+        let tags = &world.gossip(owner).own_metadata().tags;
+        nodes.iter().all(|node| {
+            world
+                .member(*node, owner)
+                .is_some_and(|member| member.tags == *tags)
+        })
+    };
+    world.run_until(10 * SECOND, |world| {
+        world.all_agree(&nodes) && changing.iter().all(|owner| is_current(world, *owner))
+    })
+}
+
+#[test]
+fn lists_are_current_after_outage_in_small_fleet() {
+    let seconds = [1, 2, 4, 15, 28, 600];
+    let cases =
+        [(2, 64), (3, 64), (12, 16)].map(|(count, seeds)| outage_cases(count, &seconds, seeds));
+    assert_each_within(4 * SECOND, &cases.concat(), time_until_lists_are_current);
+}
+
+#[test]
+fn lists_are_current_after_outage_in_large_fleet() {
+    let cases = outage_cases(60, &[1, 4, 40], 3);
+    assert_each_within(4 * SECOND, &cases, time_until_lists_are_current);
+}
+
+#[test]
+fn restarted_agent_knows_failed_members_after_outage() {
+    for count in [3, 12, 60] {
+        let (mut world, nodes) = cluster(1, count);
+        let (restarted, dead) = (nodes[1], nodes[2]);
+        world.crash(restarted);
+        power_off(&mut world, &[dead], &nodes);
+        world.run_for(10 * SECOND);
+
+        world.start(restarted);
+
+        let known = world.run_until(SECOND, |world| {
+            world.status(restarted, dead) == Some(Failed)
+        });
+        assert!(known.is_some(), "{count} members");
+    }
+}
+
+/// Two blips earn a host a suspicion timeout of 24 s, and then it dies. With an odd seed, another host is off the network
+/// while the suspicion spreads.
+#[test]
+fn host_that_dies_after_outages_stays_suspect_until_it_fails() {
+    for (count, seeds) in [(2, 64), (3, 64), (12, 32), (60, 2)] {
+        for seed in 0..2 * seed_count::scaled(seeds) {
+            let case = format!("{count} members, seed {seed}");
+            let (mut world, nodes) = cluster(seed, count);
+            let (&dying, live) = nodes.split_last().unwrap();
+            for _ in 0..2 {
+                world.cut(&[dying], live);
+                world.run_for(4 * SECOND);
+                world.heal();
+                world.run_for(5 * SECOND);
+            }
+
+            power_off(&mut world, &[dying], &nodes);
+            if seed % 2 == 1 {
+                world.cut(&live[..1], &live[1..]);
+                world.run_for(2 * SECOND);
+                Outage::Partition.end(&mut world, live, &[dying]);
+            }
+            world.run_for(3 * SECOND);
+
+            for node in live {
+                let status = world.status(*node, dying);
+                assert!(
+                    matches!(status, Some(Suspect | Failed)),
+                    "{case}: {status:?} on n{node}"
+                );
+            }
+            let history_start = world.history.changes.len();
+            let failed = world.run_until(30 * SECOND, |world| {
+                world.all_report_status(live, dying, Failed)
+            });
+            assert!(failed.is_some(), "{case}");
+            let revival = world.history.changes[history_start..]
+                .iter()
+                .find(|change| change.subject == dying && change.status == Alive);
+            assert_eq!(revival, None, "{case}");
+        }
     }
 }

@@ -46,6 +46,8 @@ pub(super) enum ProbePurpose {
     DetectFailure,
     /// Likewise, but only if another member has been heard from meanwhile, so that a deaf node accuses few.
     Sweep,
+    /// Another node lists the target as failed. It is suspected if it does not respond.
+    CheckDeclaration,
     /// The probe only establishes direct contact and measures the link.
     MakeContact,
 }
@@ -164,7 +166,7 @@ impl ExtraProbes {
         // through other members. It is shortest for failure detection, where an early retry only costs a connection.
         let slack = match purpose {
             ProbePurpose::DetectFailure => RETRY_SLACK,
-            ProbePurpose::Sweep => SCHEDULING_SLACK,
+            ProbePurpose::Sweep | ProbePurpose::CheckDeclaration => SCHEDULING_SLACK,
             ProbePurpose::MakeContact => context.timing.probe_rtt,
         };
         let retry_delay = self.link_delay(&target.id, context.members) + slack;
@@ -201,6 +203,17 @@ impl ExtraProbes {
             self.links.record(datacenter, rtt, context.now);
         }
         Some(ProbeAnswer { target, reach, rtt })
+    }
+
+    /// Stops waiting for a late ack from a member, so that it can be probed again.
+    pub(super) fn forget_if_expired(&mut self, id: &NodeId) {
+        if self
+            .running
+            .get(id)
+            .is_some_and(|probe| probe.stage == Stage::Expired)
+        {
+            self.running.remove(id);
+        }
     }
 
     pub(super) fn contains(&self, id: &NodeId) -> bool {
@@ -251,10 +264,13 @@ impl ExtraProbes {
 
                 // Both kinds of retry take two round trips.
                 let healthy_timeout = (round_trip * 2).max(context.timing.probe_period);
-                let mut timeout = health.scale(healthy_timeout);
-                if is_sweep {
-                    timeout = timeout.min(healthy_timeout * MAX_SWEEP_SLOWDOWN);
-                }
+                let scaled = health.scale(healthy_timeout);
+                let timeout = match probe.purpose {
+                    ProbePurpose::DetectFailure | ProbePurpose::MakeContact => scaled,
+                    ProbePurpose::Sweep => scaled.min(healthy_timeout * MAX_SWEEP_SLOWDOWN),
+                    // The outage that hid the failure has also ruined the health score.
+                    ProbePurpose::CheckDeclaration => healthy_timeout,
+                };
                 out.push(wake_after(timeout, probe));
                 None
             }

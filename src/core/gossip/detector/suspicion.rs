@@ -4,8 +4,7 @@ use std::time::{Duration, Instant};
 
 use crate::gossip::{
     identity::peer::Peer,
-    inter_component_action::{Action, SuspicionReport, SuspicionSource},
-    members::MemberLiveness,
+    inter_component_action::{SuspicionReport, SuspicionSource},
     read_only_context::GossipContext,
     sync::rumours::Evidence,
 };
@@ -27,6 +26,18 @@ const MAX_POSTPONEMENTS: u32 = 3;
 /// The value outlasts a 20 s network outage, as used in the Rapid membership paper's experiments. It stays below half a
 /// minute because the other members may really be down, and an operator should then see that.
 pub(super) const ISOLATION_GRACE: Duration = Duration::from_secs(25);
+
+/// Number of probe periods without any message after which requests for confirmation are taken to be lost.
+const SILENT_PERIODS: u32 = 2;
+
+/// Whether other members must be asked a second time to confirm a suspicion, ahead of its timeout.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum SecondRequest {
+    NotNeeded,
+    /// An outage has probably swallowed the first request.
+    Needed,
+    Sent,
+}
 
 /// An open suspicion of one member.
 #[derive(Debug)]
@@ -52,6 +63,7 @@ pub(super) struct Suspicion {
     pub(super) from_declaration: bool,
     /// Set if this node had received no messages for a long time when the suspicion timeout started.
     was_isolated: bool,
+    second_request: SecondRequest,
 }
 
 /// The suspicion timeouts for each kind of evidence.
@@ -82,7 +94,31 @@ impl Suspicion {
             postponements: 0,
             from_declaration: report.source == SuspicionSource::Declaration,
             was_isolated: context.isolated_for().is_some(),
+            second_request: SecondRequest::NotNeeded,
         }
+    }
+
+    /// Records a sign that the request for confirmations has reached nobody who could give one.
+    pub(super) fn record_lost_request(&mut self) {
+        if self.second_request == SecondRequest::NotNeeded {
+            self.second_request = SecondRequest::Needed;
+        }
+    }
+
+    /// Returns true if the request for confirmations was probably lost, and messages arrive again. Repeating it restarts
+    /// the timeout, so this is true only once.
+    pub(super) fn take_second_request(&mut self, context: &GossipContext<'_>) -> bool {
+        let silence = context.members.silence(context.now).unwrap_or_default();
+        if silence > context.timing.probe_period * SILENT_PERIODS {
+            self.record_lost_request();
+            return false;
+        }
+
+        let is_due = self.second_request == SecondRequest::Needed;
+        if is_due {
+            self.second_request = SecondRequest::Sent;
+        }
+        is_due
     }
 
     /// Restarts the suspicion timeout.
@@ -219,38 +255,6 @@ impl Suspicion {
         }
         self.postponements += 1;
         true
-    }
-}
-
-/// Starts suspecting a member that another node has declared failed but that is alive in this node's view. Another
-/// node's claim alone never marks a member as failed, so that the member gets a chance to refute it.
-pub(crate) fn suspect_declared(
-    accused: &Peer,
-    declared_incarnation: u16,
-    context: &GossipContext<'_>,
-    out: &mut Vec<Action>,
-) {
-    // After this node has rejoined across a healed partition, its former side may keep sending outdated declarations
-    // for a while.
-    if context.is_settling {
-        return;
-    }
-
-    let MemberLiveness::Alive { incarnation } = context.members.liveness(accused) else {
-        return;
-    };
-    // A higher incarnation means that the member has already refuted this suspicion.
-    if incarnation > declared_incarnation {
-        return;
-    }
-
-    if let Some(accused) = context.members.peer(&accused.id) {
-        out.push(Action::Suspect(SuspicionReport {
-            accused,
-            incarnation: declared_incarnation,
-            evidence: Evidence::Silent,
-            source: SuspicionSource::Declaration,
-        }));
     }
 }
 

@@ -3,7 +3,7 @@
 
 use rand::rngs::StdRng;
 
-use super::{second_opinion, suspicion::ISOLATION_GRACE};
+use super::second_opinion;
 use crate::gossip::{
     identity::peer::Peer,
     inter_component_action::{Action, SwimMessage},
@@ -70,17 +70,15 @@ pub(super) fn request_confirmations(
     }
 }
 
-/// Returns the message that confirms `asker`'s suspicion, if the member was declared failed here less than
-/// `ISOLATION_GRACE` ago. In a mass failure, `asker` can miss the gossip about that failure, and would otherwise get no
-/// confirmation, because nodes do not probe a member that they have marked as failed.
-pub(super) fn confirm_recent_failure(
+/// Returns the message that confirms `asker`'s suspicion, if the member is failed here. `asker` can miss the gossip about
+/// that failure in a mass failure or an outage of any length. It would otherwise get no confirmation, because nodes do
+/// not probe a member that they have marked as failed.
+pub(super) fn confirm_failure(
     asker: Peer,
     accused: &Peer,
     context: &GossipContext<'_>,
 ) -> Option<Action> {
-    let has_just_failed = context.members.liveness(accused) == MemberLiveness::Failed
-        && context.members.absent_for(accused, context.now) < ISOLATION_GRACE;
-    if !has_just_failed {
+    if context.members.liveness(accused) != MemberLiveness::Failed {
         return None;
     }
 

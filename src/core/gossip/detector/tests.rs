@@ -66,6 +66,16 @@ fn describe_actions(out: &[Action]) -> Vec<String> {
         ) => {
             format!("warn {}", role_of(to))
         }
+        Action::Send(
+            to,
+            SwimMessage {
+                message: MessageType::Ping(_),
+                ..
+            },
+        ) => format!("ping {}", role_of(to)),
+        Action::ScheduleAfter(_, TimerEvent::ExtraProbe { .. }) => {
+            "schedule probe retry".to_owned()
+        }
         Action::Send(to, SwimMessage { updates, items, .. }) => {
             format!(
                 "send {} updates and {} items to {}",
@@ -438,7 +448,7 @@ fn remote_declaration_of_alive_member_raises_at_most_a_suspicion() {
     // Just after this node has rejoined from a partition, declarations may be outdated.
     view.is_settling = true;
     let actions = hear_that_suspect_failed(&mut detector, &view);
-    assert_eq!(actions, NO_ACTIONS);
+    assert_eq!(actions, ["ping SUSPECT", "schedule probe retry"]);
 }
 
 /// Another node declares a member failed that is already suspect here.

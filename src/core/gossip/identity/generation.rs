@@ -200,7 +200,7 @@ impl GossipComponents {
         self.timers.cancel_foca_timers();
         self.swim.restart(me, other_side, &self.timing, rng);
         self.detector.clear_suspicions();
-        // This starts the settling period, in which other nodes' failure declarations raise no suspicion here.
+        // This starts the settling period, in which other nodes' failure declarations are checked by a ping first.
         self.partition.record_renewal(now);
 
         out.extend([

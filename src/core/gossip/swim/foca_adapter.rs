@@ -502,18 +502,21 @@ impl FocaAdapter {
         matches!(tick, TimerEvent::Swim(timer) if self.stage(timer).is_some())
     }
 
-    /// Encodes a SWIM message that was built outside the engine.
-    pub(crate) fn encode(&self, to: &Peer, swim_message: &SwimMessage) -> Vec<u8> {
-        let me = self.me();
-        // foca does not expose its incarnation. It is zero for an identity that has sent nothing yet.
-        let src_incarnation = if self.last_sent.peer == me {
+    /// Returns this node's incarnation as last sent, because foca does not expose it. It is zero for an identity that has
+    /// sent nothing yet.
+    pub(crate) fn incarnation(&self) -> u16 {
+        if self.last_sent.peer == self.me() {
             self.last_sent.incarnation
         } else {
             0
-        };
+        }
+    }
+
+    /// Encodes a SWIM message that was built outside the engine.
+    pub(crate) fn encode(&self, to: &Peer, swim_message: &SwimMessage) -> Vec<u8> {
         let header = SwimHeader {
-            src: me,
-            src_incarnation,
+            src: self.me(),
+            src_incarnation: self.incarnation(),
             dst: *to,
             message: swim_message.message,
         };

@@ -83,7 +83,7 @@ pub(crate) fn merge_members(
 enum MergeDecision {
     /// Apply the peer's entry.
     Apply(MemberState),
-    /// The peer lists the member as failed, but it is alive here. Suspect the member so that it can refute; a peer's
+    /// The peer lists the member as failed, but it is active here. Suspect the member so that it can refute; a peer's
     /// claim alone never marks the generation that is known here as failed.
     Suspect(MemberState),
     /// The member is failed here but active on the peer. Contact the member directly.
@@ -111,7 +111,7 @@ fn decide_merge(theirs: &MemberState, ours: Option<&MemberState>) -> MergeDecisi
 
     match (theirs.status, ours.status) {
         (SwimStatus::Alive | SwimStatus::Suspect, SwimStatus::Down) => MergeDecision::Contact,
-        (SwimStatus::Down, SwimStatus::Alive) => {
+        (SwimStatus::Down, SwimStatus::Alive | SwimStatus::Suspect) => {
             let incarnation = theirs.incarnation.max(ours.incarnation);
             MergeDecision::Suspect(MemberState::new(
                 ours.peer,
@@ -119,8 +119,6 @@ fn decide_merge(theirs: &MemberState, ours: Option<&MemberState>) -> MergeDecisi
                 SwimStatus::Suspect,
             ))
         }
-        // The member is already suspect here, and within one generation a peer's list alone never marks it as failed.
-        (SwimStatus::Down, SwimStatus::Suspect) => MergeDecision::Ignore,
         // Both entries are active or both are down. The SWIM engine decides between them by incarnation.
         _ => MergeDecision::Apply(*theirs),
     }

@@ -25,8 +25,8 @@ use crate::{
     node::NodeId,
 };
 
-/// Time after this node has rejoined during which it ignores other nodes' claims that a member has failed. After a
-/// network partition, nodes from this node's side keep making such claims about the other side for a while.
+/// Time after this node has rejoined during which it pings a member that others list as failed, before suspecting it.
+/// After a network partition, each side keeps making such claims about the other for a while.
 const SETTLING_PERIOD: Duration = Duration::from_secs(30);
 /// After a network partition, if the other side has at most this many members, all nodes that rejoin it contact the
 /// same member. If it is larger, each node picks a member at random.
