@@ -384,6 +384,8 @@ impl GossipComponents {
             Action::RecordRoundTrip(peer, round_trip) => {
                 probe_schedule::schedule_next_probe(&mut self.timers, round_trip, &context);
                 self.coordinates.measure(peer.id, round_trip);
+                self.detector
+                    .repeat_lasting_suspicions(peer, &context, &mut out);
             }
             Action::UpdateCoordinate(id, round_trip) => self.coordinates.measure(id, round_trip),
             Action::Emit(event) => self.events.push_back(event),

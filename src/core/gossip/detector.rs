@@ -74,6 +74,8 @@ const MIN_SILENT_HELPERS: u32 = 2;
 /// Number of open probes and suspicions at which a sweep pauses, and other nodes' declarations are left to it. Each
 /// suspicion sends packets until it ends.
 const MAX_PENDING: usize = 96;
+/// Maximum number of lasting suspicions that are repeated to one member. They fit in a datagram, even with IPv6.
+const MAX_REPEATED_SUSPICIONS: usize = 16;
 /// Length of the rumour queue at which accusations are no longer gossiped. Confirmations are also sent directly.
 pub(super) const MAX_QUEUED_ACCUSATIONS: usize = 64;
 
@@ -783,6 +785,35 @@ impl Detector {
         if is_due {
             self.reminded.insert(sender.id, context.now);
             out.push(notify_suspect(sender, incarnation));
+        }
+    }
+
+    /// Tells a member that has answered a probe of the confirmed suspicions that outlast the usual timeout, as those of
+    /// flapping members do. It may have missed their rumours, and digests do not tell suspect from alive.
+    pub(super) fn repeat_lasting_suspicions(
+        &self,
+        to: Peer,
+        context: &GossipContext<'_>,
+        out: &mut Vec<Action>,
+    ) {
+        let updates: Vec<_> = self
+            .open_suspicions
+            .values()
+            .filter(|suspicion| context.now > suspicion.since + context.timing.suspicion)
+            .filter(|suspicion| self.confirmers(suspicion).len() >= CONFIRMATIONS)
+            .filter_map(|suspicion| context.members.active_state(&suspicion.accused))
+            .filter(|known| known.status == SwimStatus::Suspect)
+            .take(MAX_REPEATED_SUSPICIONS)
+            .collect();
+
+        if !updates.is_empty() {
+            out.push(Action::Send(
+                to,
+                SwimMessage {
+                    updates,
+                    ..SwimMessage::header()
+                },
+            ));
         }
     }
 

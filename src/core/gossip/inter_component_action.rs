@@ -34,7 +34,7 @@ pub(super) enum Action {
     Relay(MemberState),
     /// Merges a member list received from another node into the local one, following the rules in `sync::merge`.
     MergeMembers(Vec<MemberState>, Dissemination),
-    /// Suspects or probes a member because another node's member list shows it as failed.
+    /// Suspects or probes a member because another node's member list shows it as failed, or as suspect at a rejoin.
     SuspectDeclared(MemberState),
     /// Handles the entry that another node's member list has for this node, and refutes it if it wrongly shows this
     /// node as suspect or failed.

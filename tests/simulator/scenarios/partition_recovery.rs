@@ -307,6 +307,8 @@ fn node_rejoins_peers_that_restarted_and_forgot_it() {
 #[derive(Debug, Clone, Copy)]
 enum Outage {
     Partition,
+    /// A partition after two blips, which have lengthened the absent hosts' suspicion timeout.
+    ThirdPartition,
     Pause,
 }
 
@@ -314,6 +316,10 @@ impl Outage {
     fn begin(self, world: &mut Simulation, absent: &[HostIndex], rest: &[HostIndex]) {
         match self {
             Self::Partition => world.cut(absent, rest),
+            Self::ThirdPartition => {
+                blip_twice(world, absent, rest);
+                world.cut(absent, rest);
+            }
             Self::Pause => absent.iter().for_each(|node| world.pause(*node)),
         }
     }
@@ -321,7 +327,7 @@ impl Outage {
     /// Ends the outage. The `dead` hosts stay off the network.
     fn end(self, world: &mut Simulation, live: &[HostIndex], dead: &[HostIndex]) {
         match self {
-            Self::Partition => {
+            Self::Partition | Self::ThirdPartition => {
                 world.heal();
                 world.cut(dead, live);
             }
@@ -333,6 +339,15 @@ impl Outage {
                 }
             }
         }
+    }
+}
+
+fn blip_twice(world: &mut Simulation, absent: &[HostIndex], rest: &[HostIndex]) {
+    for _ in 0..2 {
+        world.cut(absent, rest);
+        world.run_for(4 * SECOND);
+        world.heal();
+        world.run_for(5 * SECOND);
     }
 }
 
@@ -348,7 +363,11 @@ struct OutageCase {
 
 /// Returns the outages of one host and of a third of the fleet, for each of the lengths in `seconds`.
 fn outage_cases(count: usize, seconds: &[u32], seeds: u64) -> Vec<OutageCase> {
-    let mut kinds = vec![(Outage::Partition, 1), (Outage::Pause, 1)];
+    let mut kinds = vec![
+        (Outage::Partition, 1),
+        (Outage::ThirdPartition, 1),
+        (Outage::Pause, 1),
+    ];
     if count / 3 > 1 {
         kinds.push((Outage::Partition, count / 3));
     }
@@ -507,25 +526,24 @@ fn restarted_agent_knows_failed_members_after_outage() {
     }
 }
 
-/// Two blips earn a host a suspicion timeout of 24 s, and then it dies. With an odd seed, another host is off the network
-/// while the suspicion spreads.
+/// Two blips earn a host a suspicion timeout of 24 s, and then it dies. With two seeds in three, a tenth of the hosts is off
+/// the network while the suspicion spreads. They rejoin, or only refute if they have had blips of their own.
 #[test]
 fn host_that_dies_after_outages_stays_suspect_until_it_fails() {
     for (count, seeds) in [(2, 64), (3, 64), (12, 32), (60, 2)] {
-        for seed in 0..2 * seed_count::scaled(seeds) {
+        for seed in 0..3 * seed_count::scaled(seeds) {
             let case = format!("{count} members, seed {seed}");
             let (mut world, nodes) = cluster(seed, count);
             let (&dying, live) = nodes.split_last().unwrap();
-            for _ in 0..2 {
-                world.cut(&[dying], live);
-                world.run_for(4 * SECOND);
-                world.heal();
-                world.run_for(5 * SECOND);
+            let absent = &live[..count.div_ceil(10)];
+            if seed % 3 == 2 {
+                blip_twice(&mut world, absent, &nodes);
             }
+            blip_twice(&mut world, &[dying], live);
 
             power_off(&mut world, &[dying], &nodes);
-            if seed % 2 == 1 {
-                world.cut(&live[..1], &live[1..]);
+            if seed % 3 > 0 {
+                world.cut(absent, live);
                 world.run_for(2 * SECOND);
                 Outage::Partition.end(&mut world, live, &[dying]);
             }

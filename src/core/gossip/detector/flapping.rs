@@ -93,8 +93,12 @@ impl FlapDetector {
         let MemberTransition { before, after } = change;
         let id = after.peer.id;
         let has_restarted = before.peer.epoch() != after.peer.epoch();
-        // A restart is not flapping.
-        if has_restarted {
+        // This node has rejoined and withdrawn its verdict, but the member has shown no sign of life.
+        let is_reopened = before.peer == after.peer
+            && before.status == MemberStatus::Failed
+            && after.status == MemberStatus::Suspect;
+        // Neither that nor a restart is flapping.
+        if has_restarted || is_reopened {
             return None;
         }
 

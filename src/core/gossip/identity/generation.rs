@@ -36,7 +36,7 @@ use crate::{
         },
         sync::{
             anti_entropy::spare_rumour_capacity,
-            partition_recovery::PartitionCheck,
+            partition_recovery::{PartitionCheck, merge_suspicions},
             relay::MAX_RELAYED_PER_MERGE,
             rumours::{self, Rumour},
         },
@@ -196,6 +196,8 @@ impl GossipComponents {
             self.members.is_proven(&member.peer) && !self.members.is_forgotten(&member.peer)
         });
 
+        let doubtful = merge_suspicions(&mut other_side, &gossip_context!(self, now));
+
         let rng = StdRng::seed_from_u64(self.timers.rng().random());
         self.timers.cancel_foca_timers();
         self.swim.restart(me, other_side, &self.timing, rng);
@@ -208,6 +210,7 @@ impl GossipComponents {
             Action::Gossip,
             Action::SyncSoon,
         ]);
+        out.extend(doubtful.into_iter().map(Action::SuspectDeclared));
     }
 
     /// Asks the process at `to` to prove that it holds this node's key. This is rate-limited, because the address came

@@ -146,7 +146,7 @@ impl FocaAdapter {
         timing: &Timing,
         rng: StdRng,
     ) {
-        // Suspects become alive, because the new engine has no timer that would resolve their suspicion.
+        // This node's suspects may only have been unreachable. The caller must probe those that `other_side` lists.
         let mut members: Vec<_> = self.active_states().map(without_suspicion).collect();
         let mut down = Vec::new();
         for member in other_side {
@@ -156,7 +156,7 @@ impl FocaAdapter {
             if member.status == SwimStatus::Down {
                 down.push(member);
             } else {
-                members.push(without_suspicion(member));
+                members.push(member);
             }
         }
 
@@ -616,7 +616,7 @@ fn foca_config(timing: &Timing, size: usize) -> foca::Config {
     config
 }
 
-/// Returns a member's state reset to alive. A restarted engine has no timer that would resolve a suspicion.
+/// Returns a member's state reset to alive.
 fn without_suspicion(member: MemberState) -> MemberState {
     MemberState {
         status: SwimStatus::Alive,

@@ -50,6 +50,13 @@ pub(crate) fn merge_members(
             continue;
         }
 
+        // A rejoin drops the members that had failed here. The peer may need this node to confirm its suspicion of one.
+        if context.is_settling && ours.is_none() && member.status == SwimStatus::Suspect {
+            updates.push(member);
+            suspects.push(member);
+            continue;
+        }
+
         match decide_merge(&member, ours.as_ref()) {
             MergeDecision::Apply(update) => updates.push(update),
             MergeDecision::Suspect(suspect) => suspects.push(suspect),

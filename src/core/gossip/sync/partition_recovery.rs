@@ -5,6 +5,7 @@
 
 use std::{
     cmp::Reverse,
+    collections::BTreeMap,
     time::{Duration, Instant},
 };
 
@@ -118,6 +119,11 @@ impl PartitionHealer {
     pub(crate) fn set_voters(&mut self, voters: Vec<NodeId>, required: usize) {
         self.voters = voters;
         self.required = required;
+    }
+
+    /// Returns the number of voters that a quorum requires.
+    pub(crate) fn required(&self) -> usize {
+        self.required
     }
 
     /// Records that this node declared a member failed, and whether it was isolated at the time.
@@ -310,6 +316,40 @@ impl PartitionHealer {
             });
         }
     }
+}
+
+/// Edits the `other_side`'s list for a rejoin, so that the rejoin revives no dead host: a suspect of either side stays one
+/// unless it is alive on the other. Returns the suspects for which neither side vouches, which must be probed.
+pub(crate) fn merge_suspicions(
+    other_side: &mut [MemberState],
+    context: &GossipContext<'_>,
+) -> Vec<MemberState> {
+    let mut doubtful: BTreeMap<_, _> = context
+        .swim
+        .active_states()
+        .filter(|ours| ours.status == SwimStatus::Suspect)
+        .map(|ours| (ours.peer.id, ours))
+        .collect();
+
+    for theirs in other_side {
+        let id = theirs.peer.id;
+        match theirs.status {
+            SwimStatus::Alive => {
+                doubtful.remove(&id);
+            }
+            SwimStatus::Suspect if context.members.status(&id) == Some(MemberStatus::Alive) => {
+                theirs.status = SwimStatus::Alive;
+            }
+            SwimStatus::Suspect | SwimStatus::Down if doubtful.contains_key(&id) => {
+                *theirs = doubtful[&id]
+            }
+            SwimStatus::Suspect => {
+                doubtful.insert(id, *theirs);
+            }
+            SwimStatus::Down => {}
+        }
+    }
+    doubtful.into_values().collect()
 }
 
 /// Rejoins the other side of a partition: takes a new gossip identity, keeps the members of both sides, and prompts the
