@@ -453,7 +453,7 @@ impl Gossip {
         self.parts.joining.is_own(addr)
     }
 
-    /// Returns true if this node's view of the cluster may be out of date: the process was recently paused, it has
+    /// Returns true if this node's view of the cluster may be out of date: no majority has answered since a pause, it has
     /// members but has not heard from any of them for some time, or the quorum depends on voters that have fallen silent.
     pub fn is_stale(&self, now: Instant) -> bool {
         let timing = &self.parts.timing;
@@ -465,14 +465,14 @@ impl Gossip {
             return true;
         }
 
-        // A pause makes the view stale for twice the pause threshold, counted from its detection.
-        let was_paused = self.parts.timers.has_stalled(timing.stall() * 2, now);
-        if was_paused {
+        let context = gossip_context!(self.parts, now);
+        let required = self.parts.partition.required();
+        let awaited = self.parts.detector.awaited_after_pause(required, &context);
+        if !awaited.is_empty() {
             return true;
         }
 
         // The majority is in doubt if the active voters make one only together with those that have stopped answering.
-        let context = gossip_context!(self.parts, now);
         self.parts.detector.sweeps().is_majority_in_doubt(&context)
     }
 

@@ -16,6 +16,7 @@ mod flapping;
 mod link_rtt;
 mod local_health;
 mod one_way_link;
+mod pause_check;
 mod peer_requested_probe;
 mod probe;
 pub(super) mod probe_schedule;
@@ -40,6 +41,7 @@ use self::{
     flapping::FlapDetector,
     local_health::LocalHealthScore,
     one_way_link::OneWayDetector,
+    pause_check::PauseCheck,
     peer_requested_probe::{ConfirmProbe, ConfirmProbes},
     probe::{Probes, SwimProbeOutcome},
     suspicion::{CONFIRMATIONS, Suspicion, SuspicionTimeouts},
@@ -95,6 +97,8 @@ pub(super) struct Detector {
     probes: Probes,
     extra_probes: ExtraProbes,
     sweeps: Sweeps,
+    /// Present from a pause of this process until enough members have answered.
+    pause_check: Option<PauseCheck>,
     one_way: OneWayDetector,
     flapping: FlapDetector,
     health: LocalHealthScore,
@@ -436,13 +440,48 @@ impl Detector {
 
     /// Restarts the timeout of every suspicion after this process was paused, since it could not receive refutations
     /// during the pause. Extra probes and the sweep are abandoned, because their acks may have been missed.
-    pub(super) fn restart_all_suspicions(&mut self, now: Instant) {
+    pub(super) fn record_pause(&mut self, now: Instant) {
+        self.pause_check = Some(PauseCheck::default());
         self.extra_probes.abandon();
+        self.extra_probes
+            .reserve_number(self.probes.current_number());
         self.sweeps.abandon();
 
         for suspicion in self.open_suspicions.values_mut() {
             suspicion.since = now;
             suspicion.connect_timed_out = false;
+        }
+    }
+
+    /// Returns the members that must answer before this node trusts its view after a pause. `required` is the size of the
+    /// quorum.
+    pub(super) fn awaited_after_pause(
+        &self,
+        required: usize,
+        context: &GossipContext<'_>,
+    ) -> Vec<Peer> {
+        let Some(check) = &self.pause_check else {
+            return Vec::new();
+        };
+        check.awaited(self.sweeps.voters(), required, context)
+    }
+
+    /// Keeps a probe running for each member that is awaited after a pause, and ends the check if there is none.
+    pub(super) fn advance_pause_check(
+        &mut self,
+        required: usize,
+        context: &GossipContext<'_>,
+        out: &mut Vec<Action>,
+    ) {
+        let awaited = self.awaited_after_pause(required, context);
+        if awaited.is_empty() {
+            self.pause_check = None;
+        }
+
+        for member in awaited {
+            self.extra_probes.forget_if_expired(&member.id);
+            self.extra_probes
+                .start(member, ProbePurpose::Sweep, context, out);
         }
     }
 
@@ -869,6 +908,10 @@ impl Detector {
         let ProbeAnswer { target, reach, rtt } = answer;
         self.probes.record_path(target.id, reach, rtt);
         self.sweeps.record_answer(&target.id);
+        // A pause abandons all extra probes, so this one was sent after it.
+        if let Some(check) = &mut self.pause_check {
+            check.record_answer(target.id);
+        }
 
         // An answer over TCP or through another member measures no round trip.
         let Some(rtt) = rtt else {

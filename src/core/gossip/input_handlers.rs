@@ -949,13 +949,23 @@ impl Gossip {
                     "this process was paused; failure detection is postponed"
                 );
                 // Refutations may have been missed during the pause, so every suspicion timeout starts again.
-                self.parts.detector.restart_all_suspicions(now);
+                self.parts.detector.record_pause(now);
             }
         }
 
         while let Some(event) = self.parts.timers.pop_due(now) {
             self.run_timer(event, now);
             self.parts.dispatch(now);
+        }
+
+        if self.parts.phase == GossipPhase::Running {
+            let mut out = Vec::new();
+            let context = gossip_context!(self.parts, now);
+            let required = self.parts.partition.required();
+            self.parts
+                .detector
+                .advance_pause_check(required, &context, &mut out);
+            self.run_actions(out, now);
         }
         self.parts.finish_input(now);
     }

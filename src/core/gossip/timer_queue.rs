@@ -126,8 +126,6 @@ const SLOW_THRESHOLD: Duration = Duration::from_millis(250);
 pub(super) struct GossipTimers {
     queue: TimerEventQueue,
     rng: StdRng,
-    /// Time at which this process last detected that it had been paused.
-    last_stall: Option<Instant>,
     /// Number of process pauses detected since startup.
     stalls: u64,
     /// Time of the most recent poll for due timers.
@@ -151,7 +149,6 @@ impl GossipTimers {
         Self {
             queue: TimerEventQueue::default(),
             rng,
-            last_stall: None,
             stalls: 0,
             last_poll: now,
         }
@@ -255,19 +252,12 @@ impl GossipTimers {
             .map_or(Duration::ZERO, |due| now.saturating_duration_since(due));
         if late > stall {
             self.stalls += 1;
-            self.last_stall = Some(now);
             Lateness::Paused(late)
         } else if late > SLOW_THRESHOLD {
             Lateness::Slow
         } else {
             Lateness::OnTime
         }
-    }
-
-    /// Returns true if a process pause was detected less than `within` ago.
-    pub(super) fn has_stalled(&self, within: Duration, now: Instant) -> bool {
-        self.last_stall
-            .is_some_and(|at| now.saturating_duration_since(at) < within)
     }
 
     /// Returns the number of scheduled timers.
@@ -406,16 +396,14 @@ mod tests {
             Lateness::OnTime
         );
         assert_eq!(timers.check_lateness(stall, start + stall), Lateness::Slow);
-        assert!(!timers.has_stalled(stall, start + stall));
+        assert_eq!(timers.stalls(), 0);
 
-        // A longer delay is a pause, which counts as recent for another `stall`.
+        // A longer delay is a pause.
         let paused = start + stall * 2;
         assert_eq!(
             timers.check_lateness(stall, paused),
             Lateness::Paused(stall * 2)
         );
-        assert!(timers.has_stalled(stall, paused + stall / 2));
-        assert!(!timers.has_stalled(stall, paused + stall));
         assert_eq!(timers.stalls(), 1);
     }
 }

@@ -93,6 +93,7 @@ pub(super) struct ExtraProbes {
     running: BTreeMap<NodeId, ExtraProbe>,
     links: LinkRtts,
     last_number: u8,
+    reserved_number: Option<u8>,
 }
 
 fn ping(number: u8) -> SwimMessage {
@@ -150,9 +151,7 @@ impl ExtraProbes {
             return;
         }
 
-        // Zero is the number of the pings that notify a suspect.
-        let number = self.last_number.checked_add(1).unwrap_or(1);
-        self.last_number = number;
+        let number = self.next_number();
         let probe = ExtraProbe {
             target,
             incarnation: known.incarnation,
@@ -174,6 +173,21 @@ impl ExtraProbes {
         out.push(Action::Send(target, ping(number)));
         out.push(wake_after(retry_delay, &probe));
         self.running.insert(target.id, probe);
+    }
+
+    fn next_number(&mut self) -> u8 {
+        loop {
+            // Zero is the number of the pings that notify a suspect.
+            self.last_number = self.last_number.checked_add(1).unwrap_or(1);
+            if Some(self.last_number) != self.reserved_number {
+                return self.last_number;
+            }
+        }
+    }
+
+    /// Keeps later probes from using the number of a regular probe whose ack may still be waiting to be read.
+    pub(super) fn reserve_number(&mut self, number: Option<u8>) {
+        self.reserved_number = number;
     }
 
     /// Ends the probe that a message acknowledges, if there is one.

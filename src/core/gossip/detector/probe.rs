@@ -266,6 +266,10 @@ impl Probes {
         self.unanswered().map(|probe| (probe.target, probe.sent))
     }
 
+    pub(super) fn current_number(&self) -> Option<u8> {
+        self.current.as_ref().map(|probe| probe.number)
+    }
+
     fn unanswered(&self) -> Option<&Probe> {
         self.current
             .as_ref()

@@ -123,6 +123,10 @@ impl Sweeps {
         self.voters = voters.take(MAX_VOTERS).collect();
     }
 
+    pub(super) fn voters(&self) -> &[NodeId] {
+        &self.voters
+    }
+
     pub(in crate::gossip) fn began(&self) -> Option<Instant> {
         self.current.as_ref().map(|sweep| sweep.began)
     }

@@ -255,7 +255,7 @@ fn sole_voter_keeps_quorum_after_pause() {
     world.resume(voter);
 
     let quorum = world.quorum(voter);
-    assert!(quorum.stale, "{quorum:?}");
+    assert!(!quorum.stale, "it is its own majority: {quorum:?}");
     assert!(quorum.has_quorum(), "{quorum:?}");
 }
 
@@ -290,4 +290,48 @@ fn paused_agent_marks_quorum_stale_and_recovers() {
     });
     assert!(fresh.is_some(), "{:?}", world.quorum(paused));
     assert_no_split_brain_or_reversed_decision(&world);
+}
+
+/// The last host is one of three voters, or one of five servers.
+#[test]
+fn paused_agent_has_quorum_once_a_majority_answers() {
+    for (seed, servers) in (0..6).zip([3, 5].into_iter().cycle()) {
+        let (mut world, nodes) = bootstrapped_cluster(seed, servers, 3, ServerBehaviour::Silent);
+        let paused = nodes[servers - 1];
+        world.run_for(5 * SECOND);
+
+        for seconds in [1, 1, 1, 1, 3, 30] {
+            world.pause(paused);
+            world.run_for(seconds * SECOND);
+            world.resume(paused);
+            world.run_for(SECOND / 5);
+
+            let quorum = world.quorum(paused);
+            assert!(quorum.has_quorum(), "seed {seed}, {seconds} s: {quorum:?}");
+            world.run_for(SECOND);
+        }
+    }
+}
+
+/// The agent's socket holds packets of all five voters, but it can reach only one of them when it resumes.
+#[test]
+fn paused_agent_takes_no_quorum_from_buffered_packets() {
+    for seed in 0..6 {
+        let (mut world, nodes) = bootstrapped_cluster(seed, 5, 5, ServerBehaviour::Silent);
+        let (minority, majority) = nodes.split_at(2);
+        let paused = minority[0];
+        world.run_for(5 * SECOND);
+
+        world.pause(paused);
+        world.run_for(3 * SECOND);
+        world.cut(minority, majority);
+        world.resume(paused);
+
+        let quorate = world.run_until(30 * SECOND, |world| world.quorum(paused).has_quorum());
+        assert_eq!(quorate, None, "seed {seed}");
+        assert!(
+            !world.quorum(paused).stale,
+            "seed {seed}: the loss is certain by now"
+        );
+    }
 }
