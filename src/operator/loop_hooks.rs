@@ -167,6 +167,8 @@ impl LoopHooks {
         now: Instant,
     ) {
         let state = &*self.state;
+        state.repair.observe_contact(machine, now);
+
         // These two merge the maintenance window from gossip, and follow the voters whose agents are missing. The
         // second may cancel a pending recovery, if those voters turn out to be running.
         self.maintenance.sync(machine, &state.turns, now);

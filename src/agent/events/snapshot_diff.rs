@@ -228,7 +228,7 @@ impl SnapshotDiffer {
 
         // Just after the start, a missing quorum is not reported, because peers are still being discovered. That holds
         // only while no voter has been recorded as missing.
-        let is_starting = !next.quorum.has_quorum()
+        let is_starting = next.quorum.status == QuorumStatus::Lost
             && self.missing.is_empty()
             && now < self.started + STARTUP_GRACE;
         if self.are_changes_due(next) && !is_starting && !next.leaving {

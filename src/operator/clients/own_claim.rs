@@ -23,7 +23,6 @@ pub(crate) fn own_claim(
     state: &OperatorState,
     now: Instant,
 ) -> Option<ServerClaim> {
-    state.repair.observe_contact(machine, now);
     let repair = state.repair.get();
     let me = machine.me().id;
     let cluster = machine.founding().cluster.as_ref()?;

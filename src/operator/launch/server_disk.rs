@@ -99,7 +99,11 @@ fn handle_report(api: &Api, report: DiskReport) -> DiskVerdict {
             &*snapshot.quorum,
         );
         let is_superseded = record.is_superseded(&guarded.id);
-        let resume = Resume::of(view, snapshot.about.id, is_superseded, needs_contact);
+        let mut resume = Resume::of(view, snapshot.about.id, is_superseded, needs_contact);
+        let contact = api.handle.operator.repair.get().contact;
+        if contact.may_predate_return(snapshot.taken) {
+            resume = resume.map(Resume::before_catch_up);
+        }
         resume_refusal = resume.and_then(|resume| resume.refusal(&guarded.id, &file));
     }
     let launcher_refusal = report

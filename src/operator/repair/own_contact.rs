@@ -1,4 +1,4 @@
-//! Notes when this agent last regained contact with the others, because a verdict from before that is outdated.
+//! Notes when this agent last regained contact with the others, because what it knew before that is outdated.
 
 use std::time::Instant;
 
@@ -22,10 +22,11 @@ impl OwnContact {
         }
     }
 
-    /// A verdict has the time at which its round ended, and that round may have begun during the outage.
-    pub(crate) fn may_predate_return(self, verdict_at: Instant) -> bool {
+    /// Returns true if a verdict or a snapshot from `known_at` may be outdated. The verdict's round may have begun during
+    /// the outage, and the others' state takes a moment to arrive.
+    pub(crate) fn may_predate_return(self, known_at: Instant) -> bool {
         self.returned_at
-            .is_some_and(|at| verdict_at < at + POLL_INTERVAL)
+            .is_some_and(|at| known_at < at + POLL_INTERVAL)
     }
 }
 

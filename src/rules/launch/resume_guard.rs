@@ -56,6 +56,15 @@ impl Resume {
         })
     }
 
+    /// Counts only the local agent. After a pause or an outage, the others answer before their state has arrived.
+    #[doc(hidden)]
+    pub fn before_catch_up(self) -> Self {
+        Self {
+            in_contact: self.in_contact.min(1),
+            ..self
+        }
+    }
+
     /// Returns the reason why the server must not start. `file` holds the volume record.
     pub fn refusal(self, server_id: &str, file: &Path) -> Option<Obstacle> {
         if self.is_superseded {
@@ -103,6 +112,23 @@ mod model_check {
                     && mutate(resume).refusal("", Path::new("")).is_none()
             })
         })
+    }
+
+    #[test]
+    fn contact_does_not_count_before_the_agent_has_caught_up() {
+        let resume = Resume {
+            is_superseded: false,
+            voters: 3,
+            in_contact: 3,
+        };
+
+        assert!(resume.refusal("", Path::new("")).is_none());
+        assert!(
+            resume
+                .before_catch_up()
+                .refusal("", Path::new(""))
+                .is_some()
+        );
     }
 
     #[test]

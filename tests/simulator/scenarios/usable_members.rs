@@ -1,6 +1,6 @@
 //! Takes fleets of web hosts through ordinary events, and checks the answers of their agents from both sides.
 //!
-//! `world/services/oracle` states the property and its exceptions. `VIEW_SEEDS` sets the number of seeds for each size.
+//! `world/services/oracle` states the property and its exceptions. `VIEW_SEEDS=0..1000` selects other random seeds.
 
 use std::{ops::Range, time::Duration};
 
@@ -72,14 +72,12 @@ fn answers_are_true_after_each_event_at_each_size() {
 
 #[test]
 fn answers_are_true_among_random_events_in_small_fleets() {
-    for size in [2, 3, 12] {
-        check_random_events(size, 200);
-    }
+    check_random_events(&[2, 3, 12], 200);
 }
 
 #[test]
 fn answers_are_true_among_random_events_in_a_fleet_of_sixty() {
-    check_random_events(60, 20);
+    check_random_events(&[60], 20);
 }
 
 #[test]
@@ -137,22 +135,26 @@ fn each_mutant_is_caught() {
     }
 }
 
-fn check_random_events(size: usize, usual_seeds: u64) {
+fn check_random_events(sizes: &[usize], usual_seeds: u64) {
     let seeds = match environment::text("VIEW_SEEDS") {
-        Some(number) => number.parse().unwrap(),
-        None => seed_count::scaled(usual_seeds),
+        Some(range) => {
+            let (first, end) = range.split_once("..").unwrap();
+            first.parse().unwrap()..end.parse().unwrap()
+        }
+        None => 0..seed_count::scaled(usual_seeds),
     };
 
     let mut failures = Vec::new();
-    for seed in 0..seeds {
-        let mut fleet = ServiceFleet::start(size, seed, None);
-        let events = [(); EVENTS_PER_SEED].map(|()| *EVENTS.choose(fleet.rng()).unwrap());
+    for seed in seeds {
+        for &size in sizes {
+            let mut fleet = ServiceFleet::start(size, seed, None);
+            let events = [(); EVENTS_PER_SEED].map(|()| *EVENTS.choose(fleet.rng()).unwrap());
 
-        if let Err(violation) = run_events(&mut fleet, &events) {
             let names = events.map(|(name, _)| name);
-            failures.push(format!(
-                "{size} hosts, seed {seed}, {names:?}: {violation:?}"
-            ));
+            eprintln!("{size} hosts, seed {seed}: {names:?}");
+            if let Err(violation) = run_events(&mut fleet, &events) {
+                failures.push(format!("{size} hosts, seed {seed}: {violation:?}"));
+            }
         }
     }
 

@@ -76,12 +76,19 @@ impl Oracle {
                 from.has_working_agent(world) && client.tracker.current().members().is_some()
             });
 
+            let has_lost_gossip = has_lost_only_gossip(from, hosts);
+
             for host in hosts {
                 let expectation = self
                     .expectations
                     .entry((from.index, host.index))
                     .or_insert_with(|| Expectation::new(world.now));
                 expectation.update(from, host, world);
+                // Without gossip, an agent has no way to test a member that has no endpoint.
+                if has_lost_gossip && host.check == Check::NoEndpoint {
+                    expectation.demand = None;
+                }
+
                 if let Some(client) = client {
                     expectation.check(client, host, world)?;
                 }
@@ -148,10 +155,6 @@ impl Expectation {
         has_contact: bool,
         world: &Simulation,
     ) -> Option<Demand> {
-        // Without gossip, an agent has no way to test a member that has no endpoint.
-        if host.check == Check::NoEndpoint && from.is_gossip_blocked {
-            return None;
-        }
         if !from.reaches(host) {
             return Some(Demand::Omit);
         }
@@ -199,6 +202,13 @@ impl Expectation {
         );
         Err(Violation { fault, detail })
     }
+}
+
+/// Returns true if a firewall separates the agent on `from` from all the other hosts that it reaches.
+fn has_lost_only_gossip(from: &WebHost, hosts: &[WebHost]) -> bool {
+    let others = hosts.iter().filter(|host| host.index != from.index);
+    let mut reached = others.filter(|host| from.reaches(host)).peekable();
+    reached.peek().is_some() && reached.all(|host| !from.gossips_with(host))
 }
 
 /// An agent whose own network is down must not claim that the others are gone.
