@@ -27,6 +27,8 @@ const EVENTS_PER_SEED: usize = 3;
 const SETTLE_TIME: Duration = Duration::from_secs(20);
 /// The time within which handlers must know of a power loss.
 const HANDLER_TIME: Duration = Duration::from_secs(12);
+/// The time within which even a sole survivor must have declared all others failed.
+const MAX_VERDICT_TIME: Duration = Duration::from_secs(300);
 
 type Outcome = Result<(), Violation>;
 type Action = fn(&mut ServiceFleet) -> Outcome;
@@ -78,6 +80,29 @@ fn answers_are_true_among_random_events_in_small_fleets() {
 #[test]
 fn answers_are_true_among_random_events_in_a_fleet_of_sixty() {
     check_random_events(&[60], 20);
+}
+
+/// The survivor still lists the old agents as alive, so the lists disagree about members whose addresses answer.
+#[test]
+fn new_agents_at_the_addresses_of_dead_ones_cause_no_storm() {
+    let size = 60;
+    let replaced = Vec::from_iter(1..size);
+    let mut fleet = ServiceFleet::start(size, 0, None);
+    settle(&mut fleet).unwrap();
+    fleet.power_off(&replaced);
+    fleet.run(HANDLER_TIME).unwrap();
+
+    for host in &replaced {
+        fleet.delete_state(*host);
+    }
+    boot(&mut fleet, &replaced);
+
+    for _ in 0..SETTLE_TIME.as_secs() {
+        fleet.run(Duration::from_secs(1)).unwrap();
+        let requests = fleet.tcp_requests_per_agent();
+        assert!(requests < 10 * size as u64, "{requests} requests");
+    }
+    fleet.check_handlers().unwrap();
 }
 
 #[test]
@@ -153,6 +178,7 @@ fn check_random_events(sizes: &[usize], usual_seeds: u64) {
             let names = events.map(|(name, _)| name);
             eprintln!("{size} hosts, seed {seed}: {names:?}");
             if let Err(violation) = run_events(&mut fleet, &events) {
+                eprintln!("{violation:?}");
                 failures.push(format!("{size} hosts, seed {seed}: {violation:?}"));
             }
         }
@@ -251,9 +277,8 @@ fn hosts_lose_power(fleet: &mut ServiceFleet) -> Outcome {
     fleet.run(HANDLER_TIME)?;
     fleet.check_lists()?;
 
-    // Gossip is slow to declare several members failed if no other can confirm that.
-    let is_unconfirmed = size > 2 && hosts.len() == size - 1;
-    if !is_unconfirmed {
+    if fleet.rng().random() {
+        wait_for_verdicts(fleet)?;
         fleet.check_handlers()?;
     }
     wait(fleet, 0.0..20.0)?;
@@ -362,6 +387,17 @@ fn address_is_reused_during_a_restart(fleet: &mut ServiceFleet) -> Outcome {
 
     boot(fleet, &host);
     Ok(())
+}
+
+/// Events about members follow gossip, which is slow if a member was flapping, or if no other can confirm its failure.
+fn wait_for_verdicts(fleet: &mut ServiceFleet) -> Outcome {
+    let step = Duration::from_secs(3);
+    let mut waited = Duration::ZERO;
+    while fleet.has_undecided_failure() && waited < MAX_VERDICT_TIME {
+        fleet.run(step)?;
+        waited += step;
+    }
+    fleet.run(step)
 }
 
 fn interrupt_service(fleet: &mut ServiceFleet, host: HostIndex) -> Outcome {

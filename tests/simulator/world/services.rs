@@ -117,6 +117,23 @@ impl ServiceFleet {
         self.clients.values().try_for_each(oracle::check_last_list)
     }
 
+    /// Returns true if the gossip of a client lists more members as live than there are agents.
+    pub(crate) fn has_undecided_failure(&self) -> bool {
+        let running = (0..self.size())
+            .filter(|host| self.world.is_running(*host))
+            .count();
+        self.clients
+            .keys()
+            .any(|host| self.world.gossip(*host).membership().active().count() > running)
+    }
+
+    /// Returns the average since each agent's start. All must be running.
+    pub(crate) fn tcp_requests_per_agent(&self) -> u64 {
+        let requests =
+            (0..self.size()).map(|host| self.world.gossip(host).counters().exchanges_out);
+        requests.sum::<u64>() / self.size() as u64
+    }
+
     /// Returns the most runs that any handler of `servers-changed` has had since the last call.
     pub(crate) fn take_list_runs(&mut self) -> usize {
         let clients = self.clients.values_mut();

@@ -1,7 +1,10 @@
 //! The rules for merging a peer's member list into the local one.
 
+use std::{collections::BTreeMap, net::SocketAddr};
+
 use super::anti_entropy::spare_rumour_capacity;
 use crate::gossip::{
+    identity::peer::Peer,
     inter_component_action::{Action, Dissemination},
     read_only_context::GossipContext,
     swim::member::{MemberState, SwimStatus},
@@ -28,7 +31,7 @@ pub(crate) fn merge_members(
 ) {
     let mut updates = Vec::new();
     let mut suspects = Vec::new();
-    let mut addrs_to_contact = Vec::new();
+    let mut disputed = Vec::new();
     let mut room_for_members = context.members.room();
 
     for member in theirs {
@@ -60,7 +63,7 @@ pub(crate) fn merge_members(
         match decide_merge(&member, ours.as_ref()) {
             MergeDecision::Apply(update) => updates.push(update),
             MergeDecision::Suspect(suspect) => suspects.push(suspect),
-            MergeDecision::Contact => addrs_to_contact.push(member.peer.addr()),
+            MergeDecision::Contact => disputed.push(member.peer),
             MergeDecision::Ignore => {}
         }
     }
@@ -79,10 +82,39 @@ pub(crate) fn merge_members(
     }
 
     // These members are failed here but active on the peer. A direct state exchange settles which view is right.
-    for addr in addrs_to_contact.into_iter().take(MAX_DIALS_PER_MERGE) {
+    for addr in addrs_to_contact(disputed, context)
+        .into_iter()
+        .take(MAX_DIALS_PER_MERGE)
+    {
         let delay = TimerDelay::UpTo(context.timing.gossip_period);
         out.push(Action::ScheduleAfter(delay, TimerEvent::Exchange(addr)));
     }
+}
+
+/// Returns the addresses of the `disputed` members, except those that a later agent has taken over. An exchange with that
+/// agent would settle nothing, and its list would start as many further exchanges.
+fn addrs_to_contact(disputed: Vec<Peer>, context: &GossipContext<'_>) -> Vec<SocketAddr> {
+    if disputed.is_empty() {
+        return Vec::new();
+    }
+
+    let me = context.me();
+    let mut latest_starts = BTreeMap::from([(me.addr(), me.epoch())]);
+    for holder in context.swim.members() {
+        let latest = latest_starts.entry(holder.addr()).or_insert(holder.epoch());
+        *latest = holder.epoch().max(*latest);
+    }
+
+    let keeps_address = |peer: &&Peer| {
+        latest_starts
+            .get(&peer.addr())
+            .is_none_or(|latest| *latest <= peer.epoch())
+    };
+    disputed
+        .iter()
+        .filter(keeps_address)
+        .map(|peer| peer.addr())
+        .collect()
 }
 
 /// The result of merging one entry from a peer's state.
