@@ -205,12 +205,29 @@ fn validate_change(
         key_file::read(path).map_err(|error| error.to_string())?;
     }
 
+    #[cfg(feature = "tls")]
+    check_new_ca_files(current, &config)?;
+
     Ok(ValidatedConfigChange {
         sources,
         config,
         token,
         changes,
     })
+}
+
+/// Refuses a new check with an unusable `ca_file`, which would take a working service out of the answers.
+#[cfg(feature = "tls")]
+fn check_new_ca_files(current: &Config, next: &Config) -> Result<(), String> {
+    let mut new_checks = next.flags.member.endpoint_checks.clone();
+    new_checks.retain(|check| !current.flags.member.endpoint_checks.contains(check));
+
+    let problems = crate::servers::check_endpoint_cas(&new_checks);
+    if problems.is_empty() {
+        Ok(())
+    } else {
+        Err(problems.join("; "))
+    }
 }
 
 /// Logs one line per change, or the error.

@@ -20,10 +20,7 @@ use tokio::sync::{mpsc, watch};
 
 use super::{
     backup::{state::RecoveryQuery, task::host_update::PendingUpdate},
-    clients::{
-        own_claim::own_claim,
-        usable_servers::{self, UsableServers},
-    },
+    clients::{own_claim::own_claim, usable_servers::UsableServers},
     repair::{change_events::ChangeEvents, survivor},
     state::OperatorState,
     status::{finding_log::FindingLog, report::Sources, tracker::StatusTracker},
@@ -288,9 +285,9 @@ impl LoopHooks {
         self.servers.list(sources, view)
     }
 
-    /// Returns the members whose servers work according to the last verdict.
+    /// Returns the members whose servers the view must keep while their ports are open.
     pub(crate) fn confirmed_servers(&self) -> BTreeSet<NodeId> {
-        usable_servers::confirmed_servers(&self.state.repair.get())
+        self.servers.confirmed(&self.state.repair.get())
     }
 
     pub(crate) fn log_findings(&mut self, status: &Status, now: Instant) {

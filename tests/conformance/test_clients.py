@@ -177,6 +177,11 @@ def test_list_outlasts_the_agents(new_cluster, number):
     wait_for_list([observer], servers, stale=True)
     assert_never_empty(observer)
 
+    servers[0].network(up=False)
+    wait_for_list([observer], servers[1:], stale=True)
+    servers[0].network(up=True)
+    wait_for_list([observer], servers, stale=True)
+
     observer.stop("agent", number=number)
     observer.start()
     eventually(lambda: http_status(observer, "/v1/servers", 7947) == 503 and dig(observer, ZONE)[0] == "SERVFAIL")

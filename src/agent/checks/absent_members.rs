@@ -3,7 +3,7 @@
 use std::{io, net::IpAddr, sync::Arc};
 
 use chronik_core::view::{
-    announced_check::HttpCheck,
+    announced_check::{HttpCheck, NEUTRAL_PATH},
     probe::{Probe, ProbeId, ProbeKind, ProbeOutcome},
 };
 use hyper::StatusCode;
@@ -149,7 +149,7 @@ async fn wait_for_close(mut stream: TcpStream) -> ProbeOutcome {
 
 /// Accepts any certificate, because the check's `ca_file` is on the member's host.
 async fn request(stream: TcpStream, check: &HttpCheck, host: &str) -> Result<StatusCode, String> {
-    let path = check.path.as_deref().unwrap_or("/");
+    let path = check.path.as_deref().unwrap_or(NEUTRAL_PATH);
     if !check.uses_tls {
         return http_request::get(stream, host, path).await;
     }

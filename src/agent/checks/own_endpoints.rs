@@ -22,15 +22,22 @@ use crate::{
     services::check_definition::EndpointCheck,
 };
 
-/// The longest time for which a start or a reload waits for a check, whatever its timeout.
-const FIRST_RESULT_WAIT: Duration = DEFAULT_TIMEOUT;
+/// The longest time for which a start waits for a check, whatever its timeout. The others then take the agent for frozen.
+const START_WAIT: Duration = Duration::from_secs(5);
+/// The same for a reload, whose client is waiting.
+const RELOAD_WAIT: Duration = DEFAULT_TIMEOUT;
 
 /// Runs each check before the agent gossips, so that a restart does not announce a working service as failing.
 pub(crate) async fn check_once(handle: &Handle) {
     let checks = handle.channels.endpoint_checks.borrow().checks().to_vec();
     let endpoints = announced_endpoints(handle);
 
-    let states = join_all(checks.iter().map(|check| first_state(check, &endpoints))).await;
+    let states = join_all(
+        checks
+            .iter()
+            .map(|check| first_state(check, &endpoints, START_WAIT)),
+    )
+    .await;
     for (check, state) in checks.iter().zip(states) {
         publish(check, state, handle);
     }
@@ -48,7 +55,12 @@ pub(crate) async fn reload(
     let at_new_addresses: Vec<_> = checks
         .iter()
         .filter(|check| before.get(&check.endpoint) != endpoints.get(&check.endpoint))
-        .map(|check| async { (check.endpoint.clone(), first_state(check, endpoints).await) })
+        .map(|check| async {
+            (
+                check.endpoint.clone(),
+                first_state(check, endpoints, RELOAD_WAIT).await,
+            )
+        })
         .collect();
     let first_results = join_all(at_new_addresses).await.into_iter().collect();
 
@@ -144,8 +156,8 @@ fn announced_endpoints(handle: &Handle) -> Endpoints {
         .unwrap_or_default()
 }
 
-async fn first_state(check: &EndpointCheck, endpoints: &Endpoints) -> CheckState {
-    match timeout(FIRST_RESULT_WAIT, probe(check, endpoints)).await {
+async fn first_state(check: &EndpointCheck, endpoints: &Endpoints, wait: Duration) -> CheckState {
+    match timeout(wait, probe(check, endpoints)).await {
         Ok(Ok(())) => CheckState::Passing,
         Ok(Err(_)) | Err(_) => CheckState::Failing,
     }

@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeMap,
     iter,
+    net::SocketAddr,
     time::{Duration, Instant},
 };
 
@@ -46,7 +47,12 @@ pub(super) struct Absence {
 }
 
 impl Absence {
-    pub(super) fn new(member: &Member, has_proven_address: bool, now: Instant) -> Self {
+    pub(super) fn new(
+        member: &Member,
+        has_proven_address: bool,
+        was_listed: bool,
+        now: Instant,
+    ) -> Self {
         // A member can advertise any address, so requests go only to one that is known to be its own.
         let mut checks = if has_proven_address {
             announced_check::checks_of(member)
@@ -59,9 +65,13 @@ impl Absence {
 
         let mut endpoints = BTreeMap::new();
         for (name, endpoint) in check_results::usable_endpoints(member) {
-            if let Some(probes) =
-                EndpointProbes::new(member.addr, &endpoint, checks.remove(&name), now)
-            {
+            if let Some(probes) = EndpointProbes::new(
+                member.addr,
+                &endpoint,
+                checks.remove(&name),
+                was_listed,
+                now,
+            ) {
                 endpoints.insert(name, probes);
             }
         }
@@ -136,10 +146,13 @@ impl Absence {
         let mut is_news = if let Some(probes) = endpoint {
             let before = probes.finding;
             probes.handle_outcome(outcome, is_cut_off);
+            if probes.finding == Finding::Down && before != Finding::Down {
+                log_failure(probes.series.addr, outcome);
+            }
             probes.finding != before
         } else if self.agent_probes.awaits(number) {
             let before = self.agent;
-            self.handle_agent_outcome(outcome);
+            self.handle_agent_outcome(outcome, is_cut_off);
             self.agent != before
         } else {
             return false;
@@ -154,11 +167,8 @@ impl Absence {
     }
 
     /// Returns true if no further probe can show that the same services work.
-    pub(super) fn is_hopeless(&self, is_cut_off: bool) -> bool {
-        // If this agent had lost gossip before the host fell silent, the fault is probably in its own network.
-        let is_excused = is_cut_off && self.has_responded && self.agent != AgentState::Stopped;
-        let may_have_lost_address = self.silent_rounds >= MAX_SILENT_ROUNDS && !is_excused;
-
+    pub(super) fn is_hopeless(&self) -> bool {
+        let may_have_lost_address = self.silent_rounds >= MAX_SILENT_ROUNDS;
         let has_no_service = self
             .endpoints
             .values()
@@ -177,7 +187,7 @@ impl Absence {
         self.agent_probes.end();
     }
 
-    fn handle_agent_outcome(&mut self, outcome: ProbeOutcome) {
+    fn handle_agent_outcome(&mut self, outcome: ProbeOutcome, is_cut_off: bool) {
         match outcome {
             ProbeOutcome::Connected => return,
             ProbeOutcome::Refused => self.agent = AgentState::Stopped,
@@ -188,7 +198,12 @@ impl Absence {
                 self.agent = AgentState::Running
             }
             ProbeOutcome::Unreachable => {
-                self.silent_rounds += 1;
+                // If the host has outlived its agent, and the others are silent too, the fault is probably here.
+                let is_excused = is_cut_off && self.has_responded;
+                if !is_excused {
+                    self.silent_rounds += 1;
+                }
+
                 // The other states stay. A frozen agent's port falls silent once its backlog is full.
                 if self.agent == AgentState::Running {
                     self.agent = AgentState::Unknown;
@@ -202,4 +217,18 @@ impl Absence {
         let of_endpoints = self.endpoints.values().map(|probes| &probes.series);
         of_endpoints.chain(iter::once(&self.agent_probes))
     }
+}
+
+/// Explains why an endpoint whose port is open is dropped. The events about a dead host say enough.
+fn log_failure(addr: SocketAddr, outcome: ProbeOutcome) {
+    let error = match outcome {
+        ProbeOutcome::Status(status) => format!("status {status}"),
+        ProbeOutcome::Hung => "no response in time".to_owned(),
+        ProbeOutcome::Closed => "no valid response".to_owned(),
+        ProbeOutcome::Connected
+        | ProbeOutcome::Open { .. }
+        | ProbeOutcome::Refused
+        | ProbeOutcome::Unreachable => return,
+    };
+    tracing::info!(%addr, error, "the endpoint of an absent member fails its check");
 }

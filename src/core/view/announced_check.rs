@@ -13,6 +13,9 @@ use crate::{
 /// The longest path that is announced or accepted.
 pub const MAX_PATH_LEN: usize = 128;
 
+/// Requested in place of a withheld path. A page that does not exist is cheaper than `/`, and has no side effect.
+pub const NEUTRAL_PATH: &str = "/chronik-agent-probe";
+
 /// The checks that differ from a connection to the endpoint's port, which is assumed for all others.
 pub type AnnouncedChecks = BTreeMap<EndpointName, AnnouncedCheck>;
 

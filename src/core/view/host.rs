@@ -54,7 +54,7 @@ pub(super) struct Host {
     has_proven_address: bool,
     /// True if another agent has taken over its address.
     pub(super) is_replaced: bool,
-    /// True if the operator's verdict covers its server, and would reveal a hang.
+    /// True if the operator keeps its server, usually because a verdict would reveal a hang.
     is_confirmed: bool,
     /// The time since which its agent has not been known to be alive.
     pub(super) absent_since: Option<Instant>,
@@ -134,12 +134,12 @@ impl Host {
         let may_stay = self.is_familiar && !self.is_replaced && self.is_within_hold(now);
         let is_wanted = situation.probes_services || shows_server(&self.member);
         if self.absence.is_none() && may_stay && is_wanted {
-            let absence = Absence::new(&self.member, self.has_proven_address, now);
+            let absence = Absence::new(&self.member, self.has_proven_address, self.is_listed, now);
             self.absence = Some(Box::new(absence));
         }
 
         if let Some(absence) = &mut self.absence
-            && (!may_stay || absence.is_hopeless(situation.is_cut_off))
+            && (!may_stay || absence.is_hopeless())
         {
             if self.member.status.is_active() {
                 absence.give_up_endpoints();

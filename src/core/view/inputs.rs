@@ -21,7 +21,7 @@ pub struct ViewInputs<'a> {
     pub providers: &'a [Arc<ProviderSeeds>],
     /// True if anything reads this agent's view.
     pub has_clients: bool,
-    /// The members whose servers the operator's verdict covers without finding a fault.
+    /// The members whose servers the operator keeps for as long as their ports are open.
     pub confirmed_servers: &'a BTreeSet<NodeId>,
 }
 

@@ -62,7 +62,8 @@ impl ListPacer {
             return false;
         }
 
-        let pause = if activity == Activity::Calm {
+        // The old leader may still be in this list, and its removal must not wait.
+        let pause = if activity == Activity::Calm || change == ListChange::NewLeader {
             MIN_INTERVAL
         } else {
             BLIP_TIME

@@ -99,6 +99,8 @@ pub(super) struct EndpointProbes {
     /// True if the service has worked during this absence, and has not been seen to stop. Otherwise only its full check
     /// can bring it back, because a stranger may listen there now.
     is_same_service: bool,
+    /// True if the member's own check has just passed, and this agent's never has. The page may be only for its own host.
+    may_hide_page: bool,
     seen_connections: u32,
 }
 
@@ -108,6 +110,7 @@ impl EndpointProbes {
         agent: SocketAddr,
         endpoint: &str,
         check: Option<AnnouncedCheck>,
+        was_listed: bool,
         now: Instant,
     ) -> Option<Self> {
         let (host, own_port) = endpoint.rsplit_once(':')?;
@@ -139,6 +142,7 @@ impl EndpointProbes {
             max_interval,
             is_at_own_address: named.is_some_and(|ip| ip == agent.ip() || ip.is_unspecified()),
             is_same_service: false,
+            may_hide_page: was_listed,
             seen_connections: 0,
         })
     }
@@ -167,6 +171,9 @@ impl EndpointProbes {
 
         if matches!(self.finding, Finding::Responding | Finding::Open) {
             self.is_same_service = true;
+        }
+        if matches!(outcome, ProbeOutcome::Status(200..=399)) {
+            self.may_hide_page = false;
         }
         // An agent that is cut off would never hear that the service has restarted.
         if outcome == ProbeOutcome::Refused && !is_cut_off {
@@ -201,13 +208,12 @@ impl EndpointProbes {
         matches!(&self.series.kind, ProbeKind::Http { check, .. } if check.path.is_some())
     }
 
-    /// Returns true for a status that is no sign of a fault. A health page may be closed to other hosts, and a request
-    /// without the check's path may find no page at all.
+    /// Returns true for a status that is no sign of a fault.
     fn tolerates(&self, status: u16) -> bool {
-        if self.has_full_check() {
-            matches!(status, 401 | 403 | 429)
-        } else {
-            status < 500
+        // Without the check's path, only a proxy's report of a missing backend means anything.
+        if !self.has_full_check() {
+            return !matches!(status, 502..=504);
         }
+        matches!(status, 401 | 403 | 429) || (self.may_hide_page && matches!(status, 400..=499))
     }
 }

@@ -398,9 +398,10 @@ fn status_counts_by_what_the_member_has_announced() {
     for (check, status, stays) in [
         ("web=http/health", 302, true),
         ("web=http/health", 403, true),
-        ("web=http/health", 404, false),
+        ("web=http/health", 404, true),
         ("web=http/health", 503, false),
         ("web=http", 404, true),
+        ("web=http", 500, true),
         ("web=http", 502, false),
     ] {
         let mut agent = TestAgent::with_live_peers([2, 3]);
@@ -415,6 +416,37 @@ fn status_counts_by_what_the_member_has_announced() {
             "{check}: {status}"
         );
     }
+}
+
+#[test]
+fn missing_health_page_is_a_failure_once_this_agent_has_seen_it() {
+    let mut agent = TestAgent::with_live_peers([2, 3]);
+    agent.announce_check(3, "web=http/health");
+    agent.service_probe_result = Status(200);
+    agent.set_peer_status(3, Failed);
+
+    agent.service_probe_result = Status(404);
+    agent.advance_seconds(2);
+
+    assert_eq!(agent.view_members(), [THIS_AGENT, 2]);
+}
+
+#[test]
+fn agent_without_a_network_drops_all_members_at_the_same_time() {
+    let mut agent = TestAgent::with_live_peers([2, 3, 4]);
+    agent.service_probe_result = Unreachable;
+    for peer in [2, 3] {
+        agent.set_peer_status(peer, MemberStatus::Suspect);
+        agent.advance_seconds(1);
+    }
+
+    agent.is_stale = true;
+    agent.advance_seconds(2);
+    assert_eq!(agent.view_members(), [THIS_AGENT, 2, 3, 4]);
+
+    agent.advance_seconds(1);
+    assert_eq!(agent.view_members(), [THIS_AGENT]);
+    assert_eq!(agent.view_completeness(), CutOff);
 }
 
 #[test]
@@ -464,6 +496,7 @@ struct TestAgent {
     membership: Membership,
     providers: Vec<Arc<ProviderSeeds>>,
     has_joined: bool,
+    is_stale: bool,
     has_clients: bool,
     are_addresses_proven: bool,
     confirmed_servers: BTreeSet<NodeId>,
@@ -494,6 +527,7 @@ impl TestAgent {
             membership: Membership::default(),
             providers: Vec::new(),
             has_joined: true,
+            is_stale: false,
             has_clients: true,
             are_addresses_proven: true,
             confirmed_servers: BTreeSet::new(),
@@ -568,7 +602,7 @@ impl TestAgent {
             me: &Peer::new(id(THIS_AGENT), addr(THIS_AGENT), Epoch(1), 0),
             membership: &self.membership,
             has_joined: self.has_joined,
-            is_stale: false,
+            is_stale: self.is_stale,
             has_proven_address: &|_| self.are_addresses_proven,
             providers: &self.providers,
             has_clients: self.has_clients,

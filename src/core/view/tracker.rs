@@ -28,6 +28,8 @@ pub struct ViewTracker {
     current: Arc<View>,
     /// The last time at which this agent heard from none of the live members.
     deaf_at: Option<Instant>,
+    /// The last time at which a port has become unreachable.
+    unreachable_at: Option<Instant>,
     activity: Activity,
     next_update: Option<Instant>,
     next_probe: Option<Instant>,
@@ -43,6 +45,7 @@ impl ViewTracker {
             rule: CompletenessRule::new(remembered.clone(), now),
             current: Arc::default(),
             deaf_at: None,
+            unreachable_at: None,
             activity: Activity::Calm,
             next_update: None,
             next_probe: None,
@@ -83,7 +86,7 @@ impl ViewTracker {
         self.update_absences(inputs, now);
 
         let view = self.build_view(inputs, now);
-        self.activity = self.assess_activity(now);
+        self.activity = self.assess_activity(&view, now);
         self.next_update = self
             .hosts
             .values()
@@ -137,6 +140,9 @@ impl ViewTracker {
         };
         if absence.handle_outcome(id.number, outcome, is_cut_off) {
             self.next_update = Some(now);
+            if outcome == ProbeOutcome::Unreachable {
+                self.unreachable_at = Some(now);
+            }
         }
         self.next_probe = earlier(self.next_probe, absence.next_probe());
     }
@@ -190,6 +196,23 @@ impl ViewTracker {
         for host in self.hosts.values_mut() {
             host.update_absence(inputs, &situation);
         }
+
+        if self.deaf_at == Some(now) {
+            self.align_grace_times(now);
+        }
+    }
+
+    /// Makes an agent without a network drop all members at once. A client that keeps its last answer then has them all.
+    fn align_grace_times(&mut self, now: Instant) {
+        let is_doubted = |host: &Host| host.member.status.is_active() && host.is_in_grace(now);
+        let doubted = self.hosts.values().filter(|host| is_doubted(host));
+        let earliest = doubted.filter_map(|host| host.absent_since).min();
+
+        for host in self.hosts.values_mut() {
+            if is_doubted(host) {
+                host.absent_since = earliest;
+            }
+        }
     }
 
     fn build_view(&mut self, inputs: &ViewInputs<'_>, now: Instant) -> View {
@@ -219,28 +242,30 @@ impl ViewTracker {
         }
     }
 
-    fn assess_activity(&self, now: Instant) -> Activity {
-        let of_host = |host: &Host| {
-            let is_recent = now < host.member.since + GRACE_TIME;
-            match host.member.status {
-                MemberStatus::Alive | MemberStatus::Suspect if host.is_in_grace(now) => {
-                    Activity::Unsettled
-                }
-                MemberStatus::Failed if host.has_pending_probe(now) => Activity::Unsettled,
-                MemberStatus::Failed if is_recent && host.absence.is_some() => {
-                    Activity::AfterFailure
-                }
-                MemberStatus::Alive
-                | MemberStatus::Suspect
-                | MemberStatus::Failed
-                | MemberStatus::Left => Activity::Calm,
+    fn assess_activity(&self, view: &View, now: Instant) -> Activity {
+        // An agent that regains contact gets its members back one by one.
+        let may_be_returning = view.completeness == Completeness::CutOff && !view.is_sole_survivor;
+        let is_undecided = |host: &Host| {
+            if host.member.status.is_active() {
+                host.is_in_grace(now) || (may_be_returning && !host.is_listed)
+            } else {
+                host.has_pending_probe(now)
             }
         };
-        self.hosts
-            .values()
-            .map(of_host)
-            .max()
-            .unwrap_or(Activity::Calm)
+        if self.hosts.values().any(is_undecided) {
+            return Activity::Unsettled;
+        }
+
+        let is_recent = |at: Instant| now < at + GRACE_TIME;
+        let has_just_failed = |host: &Host| {
+            host.member.status == MemberStatus::Failed
+                && host.absence.is_some()
+                && is_recent(host.member.since)
+        };
+        if self.unreachable_at.is_some_and(is_recent) || self.hosts.values().any(has_just_failed) {
+            return Activity::AfterFailure;
+        }
+        Activity::Calm
     }
 
     /// Marks the absent hosts whose gossip address a later agent has, as after a restart without state. That agent

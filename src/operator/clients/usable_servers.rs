@@ -46,6 +46,8 @@ pub(crate) struct UsableServers {
     evidence: BTreeMap<NodeId, Evidence>,
     /// The last time at which any server was known to be usable.
     confirmed_at: Option<Instant>,
+    /// True while neither an agent nor a verdict knows of a usable server.
+    is_unattended: bool,
     /// The leader in the last list.
     leader: Option<NodeId>,
 }
@@ -88,20 +90,28 @@ impl UsableServers {
             self.confirmed_at = Some(snapshot.taken);
         }
 
-        // If no server is known to be usable now, those that were usable within `slack` of the last one stay listed,
-        // because their agents may be restarting together. The list is then marked as stale.
-        let slack = if is_confirmed {
-            Duration::ZERO
-        } else {
-            RESTART_WINDOW
+        self.is_unattended = !is_confirmed;
+
+        // If no server is known to work now, those that did shortly before the last one stay listed, because their agents
+        // may be restarting together.
+        let has_working_server = is_confirmed
+            || agents
+                .iter()
+                .any(|agent| self.outlives(agent, sources, view));
+        let is_listed = |agent: &Member| {
+            if has_working_server {
+                self.evidence.get(&agent.id) == Some(&usable_now)
+                    || self.outlives(agent, sources, view)
+            } else {
+                self.was_usable_last(agent.id)
+            }
         };
+
         let leader =
             leader(sources, &agents).or_else(|| self.leader_without_agent(sources, &agents, view));
         let mut servers: Vec<_> = agents
             .iter()
-            .filter(|agent| {
-                self.was_usable_last(agent.id, slack) || self.outlives(agent, sources, view)
-            })
+            .filter(|agent| is_listed(agent))
             .filter(|agent| !check_results::is_draining(agent))
             .map(|agent| describe(agent, leader, view))
             .collect();
@@ -122,13 +132,31 @@ impl UsableServers {
         })
     }
 
-    /// Returns true if the agent's server was usable within `slack` of the last time at which any server was.
-    fn was_usable_last(&self, agent: NodeId, slack: Duration) -> bool {
+    /// Returns the servers that stay for as long as their ports are open: those in which the verdict finds no fault, or
+    /// all while no agent is left to give one.
+    pub(crate) fn confirmed(&self, repair: &RepairState) -> BTreeSet<NodeId> {
+        if self.is_unattended {
+            return self.evidence.keys().copied().collect();
+        }
+
+        let members = repair
+            .verdict
+            .current
+            .iter()
+            .flat_map(|(verdict, _)| &verdict.members);
+        members
+            .filter(|member| !has_fault(member))
+            .filter_map(|member| member.node)
+            .collect()
+    }
+
+    /// Returns true if the agent's server was usable shortly before the last time at which any server was.
+    fn was_usable_last(&self, agent: NodeId) -> bool {
         let Some(Evidence::UsableAt(at)) = self.evidence.get(&agent) else {
             return false;
         };
         self.confirmed_at
-            .is_none_or(|confirmed_at| *at + slack >= confirmed_at)
+            .is_none_or(|confirmed_at| *at + RESTART_WINDOW >= confirmed_at)
     }
 
     /// Returns true if the view keeps a server that was usable when its agent went, and no verdict finds fault with it.
@@ -253,19 +281,6 @@ fn describe(agent: &Member, leader: Option<NodeId>, view: &View) -> Arc<UsableSe
         server.has_failing_check = usable.has_failing_check;
     }
     Arc::new(server)
-}
-
-/// Returns the members that the current verdict covers without finding a fault.
-pub(crate) fn confirmed_servers(repair: &RepairState) -> BTreeSet<NodeId> {
-    let members = repair
-        .verdict
-        .current
-        .iter()
-        .flat_map(|(verdict, _)| &verdict.members);
-    members
-        .filter(|member| !has_fault(member))
-        .filter_map(|member| member.node)
-        .collect()
 }
 
 fn has_fault(member: &MemberVerdict) -> bool {

@@ -34,7 +34,7 @@ type Outcome = Result<(), Violation>;
 type Action = fn(&mut ServiceFleet) -> Outcome;
 type Event = (&'static str, Action);
 
-const EVENTS: [Event; 12] = [
+const EVENTS: [Event; 13] = [
     ("service fails", service_fails),
     ("agents restart", agents_restart),
     (
@@ -45,6 +45,7 @@ const EVENTS: [Event; 12] = [
     ("host freezes", host_freezes),
     ("hosts lose power", hosts_lose_power),
     ("short blip", short_blip),
+    ("short blip without an agent", short_blip_without_an_agent),
     ("outage hides a death", outage_hides_a_death),
     ("host dies after two blips", host_dies_after_two_blips),
     ("gossip is lost", gossip_is_lost),
@@ -294,9 +295,13 @@ fn hosts_lose_power(fleet: &mut ServiceFleet) -> Outcome {
 
 fn short_blip(fleet: &mut ServiceFleet) -> Outcome {
     let hosts = host_or_zone(fleet);
+    count_runs_for_blip(fleet, &hosts)
+}
+
+fn count_runs_for_blip(fleet: &mut ServiceFleet, hosts: &[HostIndex]) -> Outcome {
     fleet.take_list_runs();
 
-    blip(fleet, &hosts, 0.5..3.0)?;
+    blip(fleet, hosts, 0.5..3.0)?;
     fleet.run(HANDLER_TIME)?;
 
     let runs = fleet.take_list_runs();
@@ -306,6 +311,17 @@ fn short_blip(fleet: &mut ServiceFleet) -> Outcome {
             detail: format!("{runs} runs for a blip of {hosts:?}"),
         });
     }
+    Ok(())
+}
+
+fn short_blip_without_an_agent(fleet: &mut ServiceFleet) -> Outcome {
+    let host = one_host(fleet);
+    fleet.kill_agent(host);
+    wait(fleet, 12.0..40.0)?;
+
+    count_runs_for_blip(fleet, &[host])?;
+
+    fleet.start_agent(host);
     Ok(())
 }
 
