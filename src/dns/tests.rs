@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeSet,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    sync::Arc,
 };
 
 use chronik_core::{
@@ -21,7 +22,7 @@ use super::{
     response::Transport,
     zone::{Contents, Zone},
 };
-use crate::{http::fixture, services::server_list::ServerList};
+use crate::{http::fixture, services::server_list::ServerList, snapshot::FullSnapshot};
 
 const ORIGIN: &str = "chronik.internal.";
 const LOOPBACK_UDP: Transport = Transport::Udp {
@@ -212,7 +213,7 @@ fn draining_member_keeps_only_its_own_name() {
 #[test]
 fn service_has_exactly_the_hosts_at_which_its_endpoint_works() {
     let mut view = view_with_endpoints(&["web=10.0.0.1:80", "metrics=10.0.0.2:9100"]);
-    std::sync::Arc::make_mut(&mut view.members[0].server).has_failing_check = true;
+    Arc::make_mut(&mut view.members[0].server).has_failing_check = true;
     let zone = zone_of(&view);
 
     for name in ["WEB.service.", "_web._tcp.service."] {
@@ -339,17 +340,27 @@ fn damaged_query_gets_a_well_formed_response_or_none() {
 }
 
 #[test]
-fn zone_is_not_rebuilt_for_a_snapshot_with_the_same_members() {
-    let (api, snapshots, _stop) = fixture::api();
-    let own_ip = ipv4(1);
-    let source = super::ZoneSource::new(own_ip, (*api.handle).clone());
-    let first = source.zone();
+fn zone_is_rebuilt_only_for_a_snapshot_with_another_view() {
+    let (api, ..) = fixture::api();
+    let source = super::ZoneSource::new(ipv4(1), (*api.handle).clone());
+    let zone_after = |index, view: &Arc<View>| {
+        let snapshot = FullSnapshot {
+            view: view.clone(),
+            ..FullSnapshot::new(fixture::snapshot(index).into())
+        };
+        api.handle
+            .channels
+            .latest
+            .send_replace(Some(snapshot.into()));
+        source.zone()
+    };
+    let one_member = Arc::new(view(1, ipv4));
+    let two_members = Arc::new(view(2, ipv4));
 
-    let same_index = api.handle.snapshot().membership.index;
-    snapshots.send_replace(fixture::snapshot(same_index).into());
-    let second = source.zone();
+    let first = zone_after(8, &one_member);
 
-    assert!(std::sync::Arc::ptr_eq(&first, &second));
+    assert!(Arc::ptr_eq(&first, &zone_after(9, &one_member)));
+    assert!(!Arc::ptr_eq(&first, &zone_after(10, &two_members)));
 }
 
 fn view(count: u16, ip: fn(u16) -> IpAddr) -> View {
@@ -371,7 +382,7 @@ fn view_with_endpoints(lists: &[&str]) -> View {
     for (member, list) in view.members.iter_mut().zip(lists) {
         let pairs = list.split(' ').filter_map(|pair| pair.split_once('='));
         let endpoints = pairs.map(|(name, address)| (name.parse().unwrap(), address.to_owned()));
-        std::sync::Arc::make_mut(&mut member.server).endpoints = endpoints.collect();
+        Arc::make_mut(&mut member.server).endpoints = endpoints.collect();
     }
     view
 }

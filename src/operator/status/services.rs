@@ -57,7 +57,7 @@ fn stray_hosts_note(snapshot: &Snapshot) -> Option<Problem> {
 
 pub(super) fn cut_off(own_name: &str) -> Problem {
     let message =
-        "this agent has lost contact with the others, and answers with the last known members";
+        "this agent has lost contact with the others, and lists only the services that it reaches";
     let fix = "if their agents run, check this host's network, and that the gossip port is open for TCP \
                and UDP";
     Problem::new(Code::NoContact, Some(own_name), message).with_fix(fix)
