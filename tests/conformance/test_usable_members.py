@@ -103,7 +103,7 @@ def test_announced_check_decides_while_the_agent_is_absent(cluster):
     steady, unattended = [start_web_server(cluster) for _ in range(2)]
     observer = start_observer(cluster)
     wait_for_list(observer, [steady, unattended])
-    eventually(lambda: all(member["rtt_ms"] for member in observer.api("/v1/members?role=server")["members"]))
+    eventually(lambda: all(member["rtt_s"] for member in observer.api("/v1/members?role=server")["members"]))
     unattended.kill("agent")
     wait_for_live_agents(observer, 2)
 

@@ -283,11 +283,9 @@ fn describe(agent: &Member, leader: Option<NodeId>, view: &View) -> Arc<UsableSe
     Arc::new(server)
 }
 
+/// `Behind` is left to `later_verdict`. Just after an agent's end, it may only mean that its last report has aged.
 fn has_fault(member: &MemberVerdict) -> bool {
-    match member.state {
-        MemberState::Behind | MemberState::Stalled | MemberState::Down => true,
-        MemberState::Current | MemberState::Unverified | MemberState::Unknown => false,
-    }
+    matches!(member.state, MemberState::Stalled | MemberState::Down)
 }
 
 /// Returns the voter's agent, once its metadata has arrived.
