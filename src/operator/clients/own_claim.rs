@@ -77,10 +77,16 @@ fn is_lagging(
     }
 
     // A verdict from an outage of this host says nothing about its server now, but neither does it clear that server.
-    let is_outdated = was_usable && seen.answers && repair.contact.may_predate_return(*at);
+    let may_be_excused = was_usable && seen.answers;
+    let is_outdated = may_be_excused && repair.contact.may_predate_return(*at);
+    let is_catching_up = may_be_excused && repair.contact.is_catching_up(*at);
+    let may_have_blipped = may_be_excused && repair.contact.may_have_blipped(*at);
+
     match verdict.member(me).map(|member| member.state) {
-        Some(MemberState::Behind | MemberState::Stalled) => true,
-        Some(MemberState::Down | MemberState::Unknown) if is_outdated => false,
+        Some(MemberState::Stalled) => true,
+        Some(MemberState::Behind) => !is_catching_up,
+        Some(MemberState::Down) if is_outdated => false,
+        Some(MemberState::Unknown) if is_outdated || is_catching_up || may_have_blipped => false,
         // `Down` counts only if the verdict's side can write, because a verdict from the minority side of a partition
         // calls the working servers down.
         Some(MemberState::Down) => verdict.is_writable,

@@ -60,7 +60,7 @@ impl Repair {
     pub(crate) fn observe_contact(&self, machine: &Machine, now: Instant) {
         let gossip = machine.gossip();
         let last = self.get().contact;
-        let next = last.next(gossip.is_stale(now), gossip.counters().renewals, now);
+        let next = last.next(gossip.is_stale(now), &gossip.counters(), now);
         if next != last {
             self.state.update(|state| state.contact = next);
         }
