@@ -74,7 +74,10 @@ impl ViewDriver {
     }
 
     pub(super) fn next_update(&self) -> Option<Instant> {
-        self.tracker.next_update().filter(|_| !self.is_stopped)
+        if self.is_stopped {
+            return None;
+        }
+        self.tracker.next_update()
     }
 
     /// Records the outcomes that have arrived, and starts the probes that are due.

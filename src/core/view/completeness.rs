@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{Completeness, ViewInputs, host::Host};
+use super::{host::Host, inputs::ViewInputs, usable::Completeness};
 use crate::{
     discovery::ProviderSeeds,
     membership::{Member, MemberStatus},

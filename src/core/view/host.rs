@@ -7,10 +7,11 @@ use std::{
 };
 
 use super::{
-    Completeness, UsableMember, UsableServer, ViewInputs,
     absence::{Absence, AgentState},
     check_results,
+    inputs::ViewInputs,
     probe_series::Finding,
+    usable::{Completeness, UsableMember, UsableServer},
 };
 use crate::{
     membership::{Member, MemberStatus},
@@ -260,7 +261,10 @@ impl Host {
         if self.member.status != MemberStatus::Alive || situation.deaf_at == Some(situation.now) {
             return false;
         }
-        let (Some(since), Some(deaf_at)) = (self.absent_since, situation.deaf_at) else {
+        let Some(since) = self.absent_since else {
+            return true;
+        };
+        let Some(deaf_at) = situation.deaf_at else {
             return true;
         };
 

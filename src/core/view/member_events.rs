@@ -9,7 +9,7 @@ use std::{
     sync::Arc,
 };
 
-use super::View;
+use super::usable::View;
 use crate::{
     membership::{Member, MemberStatus, Membership, ReservedTag},
     node::{NodeId, NodeName, TagKey},
@@ -51,7 +51,9 @@ pub fn between<'a>(
             }
             Some(_) => None,
         };
-        changes.extend(repetition.filter(|_| !live.has_name_or_addr_of(known)));
+        if !live.has_name_or_addr_of(known) {
+            changes.extend(repetition);
+        }
     }
 
     let departed = MemberSet::of(changes.iter().map(|(_, member)| *member));

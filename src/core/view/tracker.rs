@@ -3,11 +3,12 @@
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Instant};
 
 use super::{
-    Completeness, View, ViewInputs,
     completeness::{CompletenessRule, hears_nobody},
     host::{GRACE_TIME, Host, Situation},
+    inputs::ViewInputs,
     list_pacer::Activity,
     probe::{Probe, ProbeId, ProbeOutcome},
+    usable::{Completeness, View},
 };
 use crate::{
     membership::{MemberStatus, Membership},
@@ -75,8 +76,10 @@ impl ViewTracker {
     }
 
     pub fn next_probe(&self) -> Option<Instant> {
+        if self.probes_in_flight >= MAX_PROBES_IN_FLIGHT {
+            return None;
+        }
         self.next_probe
-            .filter(|_| self.probes_in_flight < MAX_PROBES_IN_FLIGHT)
     }
 
     /// Updates the view, and returns true if it has changed.
