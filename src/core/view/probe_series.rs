@@ -97,7 +97,7 @@ pub(super) struct EndpointProbes {
     max_interval: Duration,
     is_at_own_address: bool,
     /// True if the service has worked during this absence, and has not been seen to stop. Otherwise only its full check
-    /// can bring it back, because a stranger may listen there now.
+    /// can bring it back, because another server may listen there now.
     is_same_service: bool,
     /// True if the member's own check has just passed, and this agent's never has. The page may be only for its own host.
     may_hide_page: bool,

@@ -512,7 +512,8 @@ fn lists_are_current_after_outage_in_large_fleet() {
 fn restarted_agent_knows_failed_members_after_outage() {
     for count in [3, 12, 60] {
         let (mut world, nodes) = cluster(1, count);
-        let (restarted, dead) = (nodes[1], nodes[2]);
+        let restarted = nodes[1];
+        let dead = nodes[2];
         world.crash(restarted);
         power_off(&mut world, &[dead], &nodes);
         world.run_for(10 * SECOND);

@@ -377,13 +377,13 @@ fn gossip_is_lost(fleet: &mut ServiceFleet) -> Outcome {
     Ok(())
 }
 
-/// The stranger would even pass the check.
+/// The other server would even pass the check.
 fn address_is_reused(fleet: &mut ServiceFleet) -> Outcome {
     let host = [one_host(fleet)];
     fleet.power_off(&host);
     wait(fleet, 20.0..40.0)?;
 
-    fleet.power_on(&host, Service::Stranger(200));
+    fleet.power_on(&host, Service::Unrelated(200));
     wait(fleet, 5.0..10.0)?;
 
     boot(fleet, &host);
@@ -397,7 +397,7 @@ fn address_is_reused_during_a_restart(fleet: &mut ServiceFleet) -> Outcome {
     fleet.power_off(&host);
     wait(fleet, 5.0..20.0)?;
 
-    fleet.power_on(&host, Service::Stranger(404));
+    fleet.power_on(&host, Service::Unrelated(404));
     fleet.start_agent(client);
     fleet.run(SETTLE_TIME)?;
 

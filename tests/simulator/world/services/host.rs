@@ -46,7 +46,7 @@ pub(crate) enum Service {
     Failing,
     PoweredOff,
     /// Another web server has the address, and answers with this status.
-    Stranger(u16),
+    Unrelated(u16),
 }
 
 pub(super) struct WebHost {
@@ -115,7 +115,7 @@ impl WebHost {
             (ProbeKind::Http { .. }, Service::Working) => ProbeOutcome::Status(200),
             (ProbeKind::Http { .. }, Service::Frozen) => ProbeOutcome::Hung,
             (ProbeKind::Http { .. }, Service::Failing) => ProbeOutcome::Status(503),
-            (ProbeKind::Http { .. }, Service::Stranger(status)) => ProbeOutcome::Status(status),
+            (ProbeKind::Http { .. }, Service::Unrelated(status)) => ProbeOutcome::Status(status),
         }
     }
 

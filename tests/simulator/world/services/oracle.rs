@@ -124,7 +124,7 @@ impl Expectation {
             self.needs_agent = false;
             self.has_missed_departure = false;
         } else if !has_contact {
-            // A port that opens again may be a stranger's, and one beside a frozen agent may be frozen too.
+            // A port that opens again may be another server's, and one beside a frozen agent may be frozen too.
             let is_port_in_doubt =
                 host.service == Service::Stopped || now >= self.unpaused_at + TOLERATED_PAUSE;
             self.needs_agent |= is_port_in_doubt && host.check != Check::Http;
@@ -169,7 +169,7 @@ impl Expectation {
                 is_http_checked || (world.is_paused(host.index) && from.gossips_with(host))
             }
             Service::Failing => is_http_checked,
-            Service::Stranger(status) => {
+            Service::Unrelated(status) => {
                 !self.has_missed_departure || (is_http_checked && status != 200)
             }
         };
