@@ -87,8 +87,8 @@ pub use operator::{DataLoss, OverrideRefused, ResetRefused, ResolveRefused, Vouc
 pub use paxos::ballot::Ballot;
 pub use paxos::certificate::{Acceptance, Certificate, InvalidConfigCertificate};
 pub use paxos::electorate::Electorate;
-pub(crate) use peer_view::SeedCoverage;
 pub use peer_view::{Attestation, Contact, PeerView, PeerViewEntry, SeedListing};
+pub(crate) use peer_view::{PeerTable, SeedCoverage, SeedView};
 pub use replicated::signed_server_report::{
     GroupReport, ListIndex, Report, ReportRef, ServerDataClaim, VoterListGeneration,
 };
@@ -100,6 +100,7 @@ pub use storage::outbox::UnsavedRecord;
 pub use storage::record::{AcceptedProposal, BootstrapRecord, NodeRecord, PerClusterNameState};
 pub(crate) use storage::start_history::is_further;
 pub use storage::start_history::{BootstrapRecipient, LastStart, StartHistory};
+pub(crate) use timers::pull_spread;
 
 /// The name under which a recovery abandons the old cluster in gossip.
 #[doc(hidden)]
@@ -127,7 +128,7 @@ pub struct Bootstrap {
     rollback_guard: RollbackGuard,
     absence_check: AbsenceCheck,
     expiry: Expiry,
-    /// The peers whose addresses a provider lists.
+    /// The peers whose addresses a provider listed when their last message arrived.
     seed_peers: BTreeSet<NodeId>,
     /// Every seed address that this agent has seen as unresponsive while it was waiting to bootstrap, including those
     /// that have since answered or are no longer listed.
@@ -264,6 +265,31 @@ impl Bootstrap {
         self.finish_input(now);
     }
 
+    /// Adds, replaces or removes one peer. The decision follows with the next input.
+    pub(crate) fn set_peer(&mut self, id: NodeId, entry: Option<PeerViewEntry>) {
+        if entry.is_none() {
+            self.timers.remove_peer(id);
+            self.seed_peers.remove(&id);
+            self.inputs.set_counted(id, None);
+        }
+        self.inputs.set_peer(id, entry);
+    }
+
+    /// Counts the peer `id` at `addr` as a possible participant in a ballot, or stops counting it.
+    pub(crate) fn set_counted(&mut self, id: NodeId, addr: Option<SocketAddr>) {
+        self.inputs.set_counted(id, addr);
+    }
+
+    pub(crate) fn update_contacts(&mut self, contact_of: impl Fn(NodeId) -> Contact) {
+        self.inputs.update_contacts(contact_of);
+    }
+
+    /// Like [`Self::handle_sightings`], for a caller that passes the peers to [`Self::set_peer`].
+    pub(crate) fn handle_seeds(&mut self, seeds: SeedView, now: Instant) {
+        self.inputs.set_seed_view(seeds);
+        self.finish_input(now);
+    }
+
     /// Updates the local server's endpoints and its zone (such as a data centre). A new cluster's initial voters are
     /// picked from different zones where possible.
     pub fn announce(&mut self, endpoints: Endpoints, zone: Option<String>) {
@@ -306,8 +332,8 @@ impl Bootstrap {
     }
 
     /// Returns the view of peers and seed addresses that was last passed in.
-    pub(crate) fn peer_view(&self) -> &PeerView {
-        self.inputs.peer_view()
+    pub(crate) fn peers(&self) -> &PeerTable {
+        self.inputs.peers()
     }
 
     /// Runs any timed work that is due, such as starting a ballot or resending a request.

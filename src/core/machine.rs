@@ -1,9 +1,10 @@
 //! The agent's sans-IO state machine: combines gossip and bootstrap, and passes information between them. The real
 //! agent and the simulator drive the same machine.
 
+mod change_urgency;
+mod follower_summary;
 #[cfg(test)]
 mod model_check;
-mod observer_summary;
 mod own_tags;
 mod peer_view;
 mod persist;
@@ -27,7 +28,8 @@ use rand::{SeedableRng as _, rngs::StdRng};
 #[doc(hidden)]
 pub use self::own_tags::LAST_ZONE_TAG;
 use self::{
-    observer_summary::ObserverSummary,
+    change_urgency::MAX_EAGERLY_REFRESHED_MEMBERS,
+    follower_summary::FollowerSummary,
     own_tags::OwnTags,
     peer_view::{PeerViewBuilder, SeedWaitPolicy},
     persist::EpochSaveState,
@@ -41,8 +43,9 @@ pub use self::{
 };
 use crate::{
     bootstrap::{
-        self, Author, Bootstrap, Certificate, Cluster, Decision, ForgetRefused, LastNodeGeneration,
-        NodeRecord, Outgoing, Reason, Server, ServerId, ServerReport, Status, UntrustedRecord,
+        self, Author, Body, Bootstrap, Certificate, Cluster, Decision, ForgetRefused,
+        LastNodeGeneration, NodeRecord, Outgoing, Reason, Server, ServerId, ServerReport, Status,
+        UntrustedRecord,
     },
     counters::Counters,
     discovery::{self, Discovery, ProviderSeeds},
@@ -79,7 +82,7 @@ pub struct Machine {
     /// Address of another agent that is using this node's id, if one was detected.
     duplicate: Option<SocketAddr>,
     refresh_tracker: RefreshTracker,
-    observer_summary: ObserverSummary,
+    follower_summary: FollowerSummary,
     /// The cached list of gossip members, as served to API readers.
     membership: Membership,
     quorum: Quorum,
@@ -156,7 +159,7 @@ impl Machine {
             tags,
             duplicate: None,
             refresh_tracker: RefreshTracker::new(now),
-            observer_summary: ObserverSummary::default(),
+            follower_summary: FollowerSummary::default(),
             membership,
             quorum,
             founding,
@@ -168,6 +171,9 @@ impl Machine {
             },
             events: VecDeque::new(),
         };
+        for (id, member) in machine.membership.members.clone() {
+            machine.set_member(id, Some(member), now);
+        }
         machine.publish_tags(now);
         machine.finish_input(now);
         machine
@@ -390,7 +396,7 @@ impl Machine {
             .is_some_and(|member| may_reap(member, cluster) || self.is_departed_non_voter(member));
         if is_allowed && let Some(peer) = self.gossip.peer(id) {
             self.gossip.forget(peer, now);
-            self.sync_membership();
+            self.sync_membership(now);
             self.update_peer_view(now);
         }
     }
@@ -445,7 +451,7 @@ impl Machine {
         while let Some(event) = self.gossip.poll_event() {
             self.handle_gossip_event(event, now);
         }
-        self.sync_membership();
+        self.sync_membership(now);
         // `send_founding` carries the signed messages of the membership RPC and the succession as well as bootstrap's.
         // It drops those for members that are unknown or down.
         while let Some((to, message)) = self.rpc.poll_talk() {
@@ -455,8 +461,8 @@ impl Machine {
         self.update_peer_view_if_due(now);
 
         // Two changes come with time alone and raise no event: gossip finds that its view is stale (or fresh again)
-        // because the process was paused, and an observer's delayed announcement becomes due.
-        if self.gossip.is_stale(now) != self.quorum.stale || self.observer_summary.is_due(now) {
+        // because the process was paused, and a follower's delayed announcement becomes due.
+        if self.gossip.is_stale(now) != self.quorum.stale || self.follower_summary.is_due(now) {
             self.refresh_tracker.mark_outdated();
         }
         // These voters have stopped answering but are not declared failed. A change in the set outdates the views.
@@ -488,7 +494,11 @@ impl Machine {
     fn update_peer_view_if_due(&mut self, now: Instant) {
         // A finished check of a seed's protocol, or a first direct contact with a server, may unblock a ballot.
         let has_protocol_news = self.gossip.take_protocol_news();
+        // Contacts and seeds are not kept current while a cluster is known.
+        let has_lost_cluster =
+            self.founding.cluster.is_some() && self.bootstrap.cluster().is_none();
         if has_protocol_news
+            || has_lost_cluster
             || self
                 .peer_view_builder()
                 .has_new_direct_contact(&self.bootstrap, now)
@@ -502,7 +512,7 @@ impl Machine {
         let is_due = match reason {
             RefreshReason::Changed => true,
             // The membership is unchanged, but the check for silent members, which runs once a second, is due.
-            RefreshReason::Aged => self.has_aged(now),
+            RefreshReason::Aged => self.has_aged(now) || self.poll_seed_change(now),
             RefreshReason::NotDue => false,
         };
         if is_due {
@@ -527,7 +537,7 @@ impl Machine {
         }
         self.forgotten = forgotten;
 
-        self.sync_membership();
+        self.sync_membership(now);
         self.update_peer_view(now);
     }
 
@@ -537,7 +547,7 @@ impl Machine {
             membership,
             seeds,
             forgotten,
-            duplicate,
+            bootstrap,
             ..
         } = self;
         PeerViewBuilder {
@@ -546,18 +556,26 @@ impl Machine {
             discovery: &seeds.discovery,
             forgotten,
             seed_wait: seeds.wait,
-            duplicate: *duplicate,
+            peers: bootstrap.peers(),
         }
     }
 
-    /// Returns true if bootstrap must be updated although the membership is unchanged, for example because a peer or
-    /// the local server has been silent for too long. Always true until a cluster is known, so that this optimisation
-    /// never delays a bootstrap.
+    /// Returns true if bootstrap must be updated although the membership is unchanged, for example because the local
+    /// server has been silent for too long. Always true while this node could help to form a cluster, so that this
+    /// optimisation never delays a bootstrap.
     fn has_aged(&self, now: Instant) -> bool {
-        self.bootstrap.cluster().is_none()
+        let may_take_part = self.bootstrap.may_vote()
+            || self.founding.server.is_some()
+            || self.membership.members.len() <= MAX_EAGERLY_REFRESHED_MEMBERS;
+        (self.bootstrap.cluster().is_none() && may_take_part)
             || self.quorum.stale
             || self.founding.server != self.server.status(now)
-            || self.peer_view_builder().has_aged(&self.bootstrap, now)
+    }
+
+    fn poll_seed_change(&mut self, now: Instant) -> bool {
+        let seeds = self.seeds.discovery.seeds().len();
+        self.refresh_tracker.poll_seed_check(seeds, now)
+            && self.peer_view_builder().have_seeds_changed()
     }
 
     /// Acts on one event from gossip. `SaveEpoch` and `Founding` are consumed here; every other event is also queued
@@ -620,10 +638,28 @@ impl Machine {
             RpcDispatch::Word(status) => self.bootstrap().hear_admittance(from, *status, now),
             // The message is not one of the membership RPC, so it can only be for bootstrap.
             RpcDispatch::Foreign => match self.bootstrap.open(from, bytes) {
-                Ok(message) => self.bootstrap().handle_message(from, &message, now),
+                Ok(message) => self.handle_bootstrap_message(from, &message, now),
                 Err(error) => tracing::debug!(%from, %error, "bootstrap message refused"),
             },
         }
+    }
+
+    fn handle_bootstrap_message(
+        &mut self,
+        from: NodeId,
+        message: &bootstrap::Message,
+        now: Instant,
+    ) {
+        if matches!(message.body, Body::Known(_)) {
+            self.follower_summary
+                .record_push(self.bootstrap.knowledge(), now);
+        }
+
+        let is_seed = self.membership.members.get(&from).is_some_and(|sender| {
+            sender.status.is_active() && self.seeds.discovery.seeds().contains_key(&sender.addr)
+        });
+        self.bootstrap.set_seed_peer(from, is_seed);
+        self.bootstrap().handle_message(from, message, now);
     }
 
     /// Returns the state machine for requests between agents, such as forwarding a membership change to the leader's

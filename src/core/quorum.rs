@@ -286,6 +286,7 @@ impl Quorum {
         let servers = membership
             .active_servers()
             .filter(|member| !is_silent(member))
+            .take(expect.map_or(0, |expect| expect.get().into()))
             .count();
         Self {
             index: 0,

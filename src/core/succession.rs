@@ -484,6 +484,11 @@ impl Succession {
         deadlines.into_iter().flatten().min()
     }
 
+    /// Returns true if this node neither wants a change of the voters nor has been asked for one.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.poll_timeout().is_none() && self.deferred.is_none() && self.intent.request.is_none()
+    }
+
     /// Returns the record to store, if it differs from the stored one.
     pub(crate) fn poll_save(&self) -> Option<SuccessionRecord> {
         let (cluster_id, consensus) = self.current.as_ref()?;

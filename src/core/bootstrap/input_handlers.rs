@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeSet,
+    net::SocketAddr,
     time::{Duration, Instant},
 };
 
@@ -25,21 +26,25 @@ use super::{
     legacy::id_replacement,
     message::{Body, EmptyDataProbe, ReplicatedStateResponse},
     operator::{
-        self, DataLoss, OverrideRefused, author::Author, departed_node_checks,
-        directive::DirectiveAction, override_following, override_reply::OverrideReply,
+        self, DataLoss, OverrideRefused,
+        author::Author,
+        departed_node_checks,
+        directive::{DirectiveAction, GoneTarget},
+        override_following,
+        override_reply::OverrideReply,
     },
     paxos::{preconditions::BallotPreconditions, proposer::Proposer},
     replicated::{
         active_clusters::ActiveClusters,
-        anti_entropy::StateSyncAction,
+        anti_entropy::{self, StateSyncAction},
         signed_server_report::{GroupReport, ListIndex},
         state::{DirectiveScope, EntryId, ReplicatedState, Usage},
     },
     server_report::{EstablishedReport, ReportRefused, ServerReport, VoterRef, VoterReport},
     storage::{data_progress, record::BootstrapRecord, start_history::EmptyServerClass},
-    timers::MAX_PEERS_PER_BATCH,
+    timers::{MAX_PEERS_PER_BATCH, SyncRole},
 };
-use crate::node::{NodeId, Role};
+use crate::node::{Endpoints, NodeId, Role};
 
 impl Bootstrap {
     /// Stores which peers have an incompatible or still unchecked protocol version. This takes effect when the state
@@ -58,9 +63,13 @@ impl Bootstrap {
             self.config().entry != ServerJoinMethod::Free && !has_running_voter;
     }
 
-    /// Stores the peers whose addresses a provider lists.
-    pub(crate) fn set_seed_peers(&mut self, peers: BTreeSet<NodeId>) {
-        self.seed_peers = peers;
+    /// Stores whether a provider lists the address of the peer `id`. Call it before handling a message from that peer.
+    pub(crate) fn set_seed_peer(&mut self, id: NodeId, is_seed: bool) {
+        if is_seed {
+            self.seed_peers.insert(id);
+        } else {
+            self.seed_peers.remove(&id);
+        }
     }
 
     /// Adapts the timeouts to the round-trip time to the farthest server.
@@ -278,7 +287,7 @@ impl Bootstrap {
             .learn(&response.knowledge, &config.cluster_name, config.words);
         if has_changed {
             // Postpone the next sync with every peer, so that the new entries are not forwarded at once.
-            self.timers.record_synced(&self.inputs.replica_ids(), now);
+            self.timers.record_synced(&self.replica_ids(), now);
         }
         let is_seed = self.seed_peers.contains(&from);
         peer_history::adopt_checkpoints(
@@ -543,7 +552,7 @@ impl Bootstrap {
             self.become_only_voter(cluster_id);
         }
 
-        // The push goes to at most `MAX_PEERS_PER_BATCH` peers, which may include observers that otherwise only pull.
+        // The push goes to at most `MAX_PEERS_PER_BATCH` peers, which may include followers that otherwise only pull.
         self.push_state(self.inputs.peer_ids());
         self.finish_input(now);
     }
@@ -1193,7 +1202,7 @@ impl Bootstrap {
 
     /// Pushes the replicated state to the peers that do not pull it by themselves, after a local change.
     pub(super) fn broadcast_state(&mut self) {
-        self.push_state(self.inputs.replica_ids());
+        self.push_state(self.replica_ids());
     }
 
     /// Pushes the replicated state to at most `MAX_PEERS_PER_BATCH` of the live ones among `others`, initial members and
@@ -1209,16 +1218,88 @@ impl Bootstrap {
             .push_to_all(others, &Body::state_push(self.paxos.replicated_state()));
     }
 
+    fn replica_ids(&self) -> Vec<NodeId> {
+        let replicas = anti_entropy::replicas(self.inputs.peer_view(), self.cluster());
+        replicas.map(|node| node.founder.id).collect()
+    }
+
+    /// Returns true if this node only pulls the replicated state; see [`anti_entropy`].
+    pub(crate) fn is_follower(&self) -> bool {
+        if self.config().role == Role::Observer {
+            return true;
+        }
+        let Some(cluster) = self.cluster() else {
+            return false;
+        };
+
+        // A host that has just restarted knows no peer, and so not the size of its fleet.
+        let peers = self.inputs.peer_view();
+        let is_small_fleet = !peers.nodes.is_empty() && anti_entropy::is_small_fleet(peers);
+        let has_server =
+            self.inputs.server().is_some() || self.config().entry != ServerJoinMethod::Free;
+        let me = self.inputs.own_entry();
+        !is_small_fleet && !has_server && !self.has_part_in(cluster, me.id, &me.endpoints)
+    }
+
+    /// Returns true if the node is an initial member or a voter of `cluster`, or has published a report.
+    fn has_part_in(&self, cluster: &Cluster, id: NodeId, endpoints: &Endpoints) -> bool {
+        let successors = self.inputs.successors(cluster.id).into_iter();
+        let mut voters = successors
+            .flat_map(|list| &list.voters)
+            .chain(&cluster.voters);
+        cluster.has_founder(id)
+            || voters.any(|voter| voter.is(id, endpoints))
+            || self.paxos.replicated_state().reports.contains_key(&id)
+    }
+
+    /// Returns true if the voters or the replicated state refer to this node, so that its liveness may affect a decision.
+    pub(crate) fn refers_to(&self, id: NodeId, addr: SocketAddr, endpoints: &Endpoints) -> bool {
+        let state = self.paxos.replicated_state();
+        let is_subject = |action: &DirectiveAction| match action.gone() {
+            Some(gone) => gone == GoneTarget::Id(id) || gone == GoneTarget::Addr(addr),
+            None => action.forgets(id),
+        };
+
+        self.cluster()
+            .is_some_and(|cluster| self.has_part_in(cluster, id, endpoints))
+            || state.lists(id)
+            || state
+                .foundings
+                .values()
+                .any(|config| config.founder(id).is_some())
+            || state
+                .words
+                .values()
+                .any(|directive| is_subject(&directive.said))
+    }
+
+    /// Asks a single peer for the state, if this host has joined a fleet in which many could supply it.
+    fn pull_first_state(&mut self, now: Instant) {
+        let peers = self.inputs.peer_view();
+        if self.timers.awaits_first_sync()
+            && !anti_entropy::is_small_fleet(peers)
+            && let Some(source) = anti_entropy::first_source(peers)
+        {
+            self.timers.skip_sync_round(now);
+            self.request_state(source);
+        }
+    }
+
     /// Runs anti-entropy: exchanges the replicated state with live peers whose digest of it differs from this node's.
-    /// This node pushes unless its own state is empty, and pulls unless the peer's is. Observers that announce no state
-    /// are left out, because they pull by themselves.
+    /// This node pushes unless its own state is empty, and pulls unless the peer's is. Followers are left out,
+    /// because they pull by themselves.
     fn run_anti_entropy(&mut self, now: Instant) {
         let Config {
             role, words: scope, ..
         } = *self.inputs.config();
-        let peers = &self.inputs.peer_view().nodes;
         let own_digest = self.expiry.digest(self.paxos.replicated_state(), scope);
-        let mut actions = StateSyncAction::for_peers(own_digest, peers);
+        if own_digest.is_none() && role == Role::Server {
+            self.pull_first_state(now);
+        }
+
+        let peers = &self.inputs.peer_view().nodes;
+        let replicas = anti_entropy::replicas(self.inputs.peer_view(), self.cluster());
+        let mut actions = StateSyncAction::for_peers(own_digest, replicas);
         for id in Vec::from_iter(actions.keys().copied()) {
             let digests = [own_digest, peers[&id].knowledge];
             if let Some(until) = self.timers.sync_paused_until(id, digests, now) {
@@ -1227,8 +1308,13 @@ impl Bootstrap {
             }
         }
 
-        // Observers start after a random delay, so that they do not all contact the servers at once.
-        if role == Role::Observer && !actions.is_empty() {
+        let role = if self.is_follower() {
+            SyncRole::Follower
+        } else {
+            SyncRole::Replica
+        };
+        // Followers start after a random delay, so that they do not all contact the replicas at once.
+        if role == SyncRole::Follower && !actions.is_empty() {
             self.timers.stagger_sync(peers.len(), now);
         }
         // This picks a few peers per round, records them as contacted, and schedules the next wake-up.

@@ -32,6 +32,83 @@ pub struct PeerView {
     pub duplicate: Option<SocketAddr>,
 }
 
+/// A [`PeerView`] that is updated one peer at a time, and finds peers by their address.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct PeerTable {
+    view: PeerView,
+    by_addr: BTreeMap<SocketAddr, Vec<NodeId>>,
+}
+
+impl PeerTable {
+    pub(super) fn new(view: PeerView) -> Self {
+        let mut by_addr = BTreeMap::<_, Vec<_>>::new();
+        for (id, node) in &view.nodes {
+            by_addr.entry(node.founder.addr).or_default().push(*id);
+        }
+        Self { view, by_addr }
+    }
+
+    pub(crate) fn view(&self) -> &PeerView {
+        &self.view
+    }
+
+    /// Returns the peers that have this address, alive or not.
+    pub(crate) fn at(&self, addr: SocketAddr) -> &[NodeId] {
+        self.by_addr.get(&addr).map_or(&[], Vec::as_slice)
+    }
+
+    /// Adds, replaces or removes a peer.
+    pub(super) fn set(&mut self, id: NodeId, entry: Option<PeerViewEntry>) {
+        if let Some(before) = self.view.nodes.get(&id)
+            && let Some(ids) = self.by_addr.get_mut(&before.founder.addr)
+        {
+            ids.retain(|other| *other != id);
+            if ids.is_empty() {
+                self.by_addr.remove(&before.founder.addr);
+            }
+        }
+
+        let Some(entry) = entry else {
+            self.view.nodes.remove(&id);
+            return;
+        };
+        self.view.unanswered_seeds.remove(&entry.founder.addr);
+        self.by_addr.entry(entry.founder.addr).or_default().push(id);
+        self.view.nodes.insert(id, entry);
+    }
+
+    pub(super) fn set_counted(&mut self, id: NodeId, addr: Option<SocketAddr>) {
+        self.view.counted.set(id, addr);
+    }
+
+    pub(super) fn update_contacts(&mut self, contact_of: impl Fn(NodeId) -> Contact) {
+        for (id, node) in &mut self.view.nodes {
+            node.contact = contact_of(*id);
+        }
+    }
+
+    pub(super) fn set_seeds(&mut self, seeds: SeedView) {
+        // A silent seed may be a server. An incompatible peer may have a vote, and counting it also lets an operator
+        // declare it gone.
+        let silent = seeds.unanswered.keys().copied().chain(seeds.incompatible);
+        self.view.counted.silent = silent.collect();
+        self.view.seeds = seeds.count;
+        self.view.unanswered_seeds = seeds.unanswered;
+        self.view.unheard_providers = seeds.has_unheard_provider;
+        self.view.duplicate = seeds.duplicate;
+    }
+}
+
+/// The parts of a [`PeerView`] that describe addresses rather than members.
+#[derive(Debug)]
+pub(crate) struct SeedView {
+    pub(crate) count: usize,
+    pub(crate) unanswered: BTreeMap<SocketAddr, SeedListing>,
+    pub(crate) incompatible: Vec<SocketAddr>,
+    pub(crate) has_unheard_provider: bool,
+    pub(crate) duplicate: Option<SocketAddr>,
+}
+
 /// How much of the providers' lists a node knows.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct SeedCoverage {
@@ -151,10 +228,5 @@ impl PeerViewEntry {
     /// Returns true if the peer is alive, by direct contact or according to other nodes.
     pub(super) fn is_alive(&self) -> bool {
         self.contact > Contact::Remembered
-    }
-
-    /// Returns true for an observer that announces no state. It pulls the state by itself, and is not sent changes.
-    pub(super) fn only_pulls(&self) -> bool {
-        self.role == Role::Observer && self.knowledge.is_none()
     }
 }

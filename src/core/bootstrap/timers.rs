@@ -12,7 +12,7 @@ use super::{
     message::{Body, Prepare, Refusal},
     paxos::ballot::Ballot,
 };
-use crate::node::{NodeId, Role};
+use crate::node::NodeId;
 
 /// Maximum number of peers to contact in one batch, because each message needs its own signature.
 pub(super) const MAX_PEERS_PER_BATCH: usize = 64;
@@ -20,10 +20,12 @@ pub(super) const MAX_PEERS_PER_BATCH: usize = 64;
 /// all peers seem out of date until gossip has spread their new state digests. Contacting them all would delay that
 /// gossip, and four peers per round are enough to spread the change epidemically.
 const MIN_SYNC_FANOUT: usize = 4;
-/// The same for an observer. All observers pull from the same few servers, and no decision waits for them.
-const OBSERVER_SYNC_FANOUT: usize = 1;
-/// Time per member over which the observers' first pulls after a change are spread, and the limit of that time.
-const OBSERVER_STAGGER: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(4));
+/// The same for a follower. All followers pull from the same few servers, and no decision waits for them.
+const FOLLOWER_SYNC_FANOUT: usize = 1;
+/// Time per member over which the followers' first pulls after a change are spread, and the limit of that time.
+const FOLLOWER_STAGGER: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(4));
+/// Time per member that overrides that limit, so that the replicas together answer at most 500 pulls a second.
+const MIN_PULL_SPACING: Duration = Duration::from_millis(2);
 /// Number of anti-entropy rounds within which every peer whose state differs from this node's is contacted. Peers that
 /// never converge therefore cannot starve the others. The bound holds for up to about a thousand peers.
 const ROUNDS_TO_SYNC_ALL_PEERS: usize = 16;
@@ -48,16 +50,30 @@ struct SyncHistory {
     last_synced: BTreeMap<NodeId, Instant>,
     /// The end of the current anti-entropy round, and the number of peers contacted in it.
     round: Option<(Instant, usize)>,
-    /// For an observer, the time over which the pulls of all observers are spread. Its rounds are at least that long.
+    /// For a follower, the time over which the pulls of all followers are spread. Its rounds are at least that long.
     spread: Duration,
     /// The peers whose last response had nothing new, each with the digests at that time and the end of the pause.
     paused: BTreeMap<NodeId, (Digests, Instant)>,
 }
 
+/// A node's part in anti-entropy; see `replicated::anti_entropy`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum SyncRole {
+    Replica,
+    Follower,
+}
+
+/// Returns the time over which the followers among so many `peers` spread their pulls.
+pub(crate) fn pull_spread(peers: usize) -> Duration {
+    let (per_peer, max) = FOLLOWER_STAGGER;
+    let peers = u32::try_from(peers).unwrap_or(u32::MAX);
+    (per_peer * peers).min(max).max(MIN_PULL_SPACING * peers)
+}
+
 /// Returns how many peers one anti-entropy round contacts, if `differing` of them have another state than this node.
-fn sync_fanout(differing: usize, role: Role) -> usize {
-    let min = if role == Role::Observer {
-        OBSERVER_SYNC_FANOUT
+fn sync_fanout(differing: usize, role: SyncRole) -> usize {
+    let min = if role == SyncRole::Follower {
+        FOLLOWER_SYNC_FANOUT
     } else {
         MIN_SYNC_FANOUT
     };
@@ -370,12 +386,20 @@ impl BootstrapTimers {
         }
     }
 
-    /// Delays the first anti-entropy round after a quiet period by a random time, so that the observers among `peers`
+    /// Returns true until the first anti-entropy round begins.
+    pub(super) fn awaits_first_sync(&self) -> bool {
+        self.sync.round.is_none()
+    }
+
+    /// Begins an anti-entropy round in which no further peer is contacted.
+    pub(super) fn skip_sync_round(&mut self, now: Instant) {
+        self.sync.round = Some((now + 2 * self.timing.retry, usize::MAX));
+    }
+
+    /// Delays the first anti-entropy round after a quiet period by a random time, so that the followers among `peers`
     /// do not all contact the servers at once.
     pub(super) fn stagger_sync(&mut self, peers: usize, now: Instant) {
-        let (per_peer, max) = OBSERVER_STAGGER;
-        let peers = u32::try_from(peers).unwrap_or(u32::MAX);
-        let spread = per_peer.saturating_mul(peers).min(max);
+        let spread = pull_spread(peers);
         self.sync.spread = spread;
 
         let was_quiet = self
@@ -390,16 +414,19 @@ impl BootstrapTimers {
         }
     }
 
-    /// Selects the peers among `ids` to synchronise with now. Each round lasts two `retry` intervals, or an observer's
+    /// Selects the peers among `ids` to synchronise with now. Each round lasts two `retry` intervals, or a follower's
     /// `spread` if that is longer, and contacts a few peers, starting with those that have waited longest. No peer is
     /// contacted again until a round's length has passed. The selected peers are recorded as contacted, and the next
     /// wake-up is scheduled.
     pub(super) fn select_sync_peers(
         &mut self,
         ids: impl Iterator<Item = NodeId>,
-        role: Role,
+        role: SyncRole,
         now: Instant,
     ) -> Vec<NodeId> {
+        if role == SyncRole::Replica {
+            self.sync.spread = Duration::ZERO;
+        }
         let round_length = (2 * self.timing.retry).max(self.sync.spread);
 
         // Peers that were never contacted (`None`) sort first, then those that have waited longest.
@@ -605,7 +632,7 @@ mod tests {
         let next_allowed = now + 2 * TIMING.retry;
         let peer = id(1);
         let start_due_syncs = |timers: &mut BootstrapTimers, at: Instant| {
-            timers.select_sync_peers([peer].into_iter(), Role::Server, at)
+            timers.select_sync_peers([peer].into_iter(), SyncRole::Replica, at)
         };
 
         for peer_initiates in [false, true] {
@@ -642,13 +669,13 @@ mod tests {
             let mut synced = Vec::new();
             for _ in 0..peers / fanout {
                 timers.clear_deadline();
-                let next = timers.select_sync_peers(all(), Role::Server, now);
+                let next = timers.select_sync_peers(all(), SyncRole::Replica, now);
                 assert_eq!(next.len(), fanout, "{peers} peers");
                 assert_eq!(timers.next_deadline(), Some(now + round), "{peers} peers");
 
                 now += round;
                 assert_eq!(
-                    timers.select_sync_peers(all(), Role::Server, now - ONE_MS),
+                    timers.select_sync_peers(all(), SyncRole::Replica, now - ONE_MS),
                     [],
                     "{peers} peers, before the next round"
                 );
@@ -673,11 +700,11 @@ mod tests {
         let peer = id(200);
 
         timers.clear_deadline();
-        timers.select_sync_peers([peer].into_iter(), Role::Server, now);
+        timers.select_sync_peers([peer].into_iter(), SyncRole::Replica, now);
         assert_eq!(timers.next_deadline(), Some(now + sync_interval));
 
         timers.clear_deadline();
-        timers.select_sync_peers(std::iter::empty(), Role::Server, now);
+        timers.select_sync_peers(std::iter::empty(), SyncRole::Replica, now);
         assert_eq!(timers.next_deadline(), None);
     }
 }

@@ -1,4 +1,4 @@
-//! Builds bootstrap's view of its peers (`PeerView`) from the gossip membership and the seed list.
+//! Derives the entries of bootstrap's view (`PeerView`) from the gossip membership and the seed list.
 
 use std::{
     collections::BTreeMap,
@@ -9,9 +9,7 @@ use std::{
 };
 
 use crate::{
-    bootstrap::{
-        Bootstrap, Contact, Electorate, Founder, LastNodeGeneration, PeerView, PeerViewEntry,
-    },
+    bootstrap::{Bootstrap, Contact, Founder, LastNodeGeneration, PeerTable, PeerViewEntry},
     discovery::{Discovery, Seeds},
     gossip::Gossip,
     membership::{Member, MemberStatus, Membership},
@@ -90,47 +88,31 @@ pub(super) struct PeerViewBuilder<'a> {
     /// Nodes that operators have removed with `forget`.
     pub(super) forgotten: &'a BTreeMap<NodeId, LastNodeGeneration>,
     pub(super) seed_wait: SeedWaitPolicy,
-    /// Address of another agent that is using this node's id, if one was detected.
-    pub(super) duplicate: Option<SocketAddr>,
+    pub(super) peers: &'a PeerTable,
 }
 
 impl PeerViewBuilder<'_> {
-    /// Collects everything that bootstrap needs to know about other nodes and seeds.
-    pub(super) fn build(&self, now: Instant) -> PeerView {
-        let me = self.gossip.me().id;
-        let others = self
-            .membership
-            .members
-            .values()
-            .filter(|member| member.id != me);
-        let nodes = others
+    /// Returns each peer at `addr`, and whether it counts as a possible participant in a ballot.
+    ///
+    /// A server that is down still counts, because it may have voted. That ends once another has taken over its
+    /// address, so that the old process and its persistent state are gone.
+    pub(super) fn count_at(&self, addr: SocketAddr) -> Vec<(NodeId, bool)> {
+        let members = &self.membership.members;
+        let peers = self.peers.at(addr).iter().filter_map(|id| members.get(id));
+        let me = members
+            .get(&self.gossip.me().id)
+            .filter(|me| me.addr == addr);
+
+        let is_taken = peers
             .clone()
-            .map(|member| (member.id, self.describe_peer(member, now)))
-            .collect();
-
-        let unanswered_seeds = self.unresponsive_seeds();
-        // Servers that are down still count, because they may have voted. So do silent seeds, which may be servers.
-        let counted = Electorate {
-            ids: others
-                .filter(|member| may_vote(member) && !self.is_replaced(member))
-                .map(|member| (member.id, member.addr))
-                .collect(),
-            silent: unanswered_seeds.keys().copied().collect(),
-        };
-
-        let other_seeds = self
-            .discovery
-            .seeds()
-            .keys()
-            .filter(|addr| !self.gossip.is_own(**addr));
-        PeerView {
-            nodes,
-            counted,
-            seeds: other_seeds.count(),
-            unanswered_seeds,
-            unheard_providers: self.discovery.has_unheard_provider(),
-            duplicate: self.duplicate,
-        }
+            .chain(me)
+            .any(|member| member.status.is_active());
+        let latest = peers.clone().chain(me).map(|member| member.epoch).max();
+        let is_replaced =
+            |peer: &Member| !peer.status.is_active() && (is_taken || Some(peer.epoch) < latest);
+        peers
+            .map(|peer| (peer.id, may_vote(peer) && !is_replaced(peer)))
+            .collect()
     }
 
     /// Returns the running instances among the `silent` seeds that are clearly older than this host, and drop its packets.
@@ -143,38 +125,9 @@ impl PeerViewBuilder<'_> {
         self.discovery.older_instances(is_unreachable)
     }
 
-    /// Returns true if `member` is down and another has since taken over its address, so that the old process and its
-    /// persistent state are gone.
-    fn is_replaced(&self, member: &Member) -> bool {
-        if member.status.is_active() {
-            return false;
-        }
-
-        self.membership
-            .members
-            .values()
-            .filter(|other| other.id != member.id && other.addr == member.addr)
-            .any(|other| other.status.is_active() || other.epoch > member.epoch)
-    }
-
-    /// Returns true if `bootstrap`'s view of the peers is out of date: a server's state (heard directly, known
-    /// second-hand, or gone) or the set of unresponsive seeds has changed. Both can change with time alone, without any
-    /// membership event.
-    pub(super) fn has_aged(&self, bootstrap: &Bootstrap, now: Instant) -> bool {
-        let view = bootstrap.peer_view();
-
-        // Only a ballot needs direct contact, and only with servers. A new member changes the membership's index.
-        for (id, node) in &view.nodes {
-            if node.role != Role::Server {
-                continue;
-            }
-
-            let member = self.membership.members.get(id);
-            if member.is_some_and(|member| self.contact(member, now) != node.contact) {
-                return true;
-            }
-        }
-        self.unresponsive_seeds() != view.unanswered_seeds
+    /// Returns true if the set of unresponsive seeds differs from bootstrap's. It can change without a membership event.
+    pub(super) fn have_seeds_changed(&self) -> bool {
+        self.unresponsive_seeds() != self.peers.view().unanswered_seeds
     }
 
     /// Returns true if this node is waiting to bootstrap and has just heard directly from a member that `bootstrap`
@@ -189,32 +142,16 @@ impl PeerViewBuilder<'_> {
             return false;
         }
 
-        let view = bootstrap.peer_view();
+        let view = self.peers.view();
         members.values().any(|member| {
             let contact_in_view = view.nodes.get(&member.id).map(|node| node.contact);
             contact_in_view == Some(Contact::Reported)
-                && self.contact(member, now) == Contact::Direct
+                && contact(member, self.gossip, self.membership, now) == Contact::Direct
         })
     }
 
-    /// Classifies a member as recently heard from directly, alive only according to other nodes, or gone. A suspect
-    /// member is never in direct contact.
-    fn contact(&self, member: &Member, now: Instant) -> Contact {
-        let period = self.gossip.timing().probe_period;
-        let size = self.membership.members.len();
-        let is_recent = |at| now.duration_since(at) <= direct_contact_window(period, size);
-
-        match member.status {
-            MemberStatus::Alive if self.gossip.last_heard(member.id).is_some_and(is_recent) => {
-                Contact::Direct
-            }
-            MemberStatus::Alive | MemberStatus::Suspect => Contact::Reported,
-            MemberStatus::Failed | MemberStatus::Left => Contact::Remembered,
-        }
-    }
-
     /// Converts a gossip member, with the bootstrap summary that it advertises, into an entry of bootstrap's view.
-    fn describe_peer(&self, member: &Member, now: Instant) -> PeerViewEntry {
+    pub(super) fn describe_peer(&self, member: &Member, now: Instant) -> PeerViewEntry {
         // In the summary, `named` is a digest of the member's explicit list of founders, `attestation` says whether its
         // server has data, and `knowledge` is a digest of its replicated bootstrap state.
         let summary = member.founding;
@@ -227,7 +164,7 @@ impl PeerViewBuilder<'_> {
             },
             zone: zone_of(&member.tags),
             role: member.role,
-            contact: self.contact(member, now),
+            contact: contact(member, self.gossip, self.membership, now),
             expect: member.expect.map(NonZeroU16::get),
             named: summary.named,
             cluster_id: summary.cluster_id,
@@ -239,27 +176,41 @@ impl PeerViewBuilder<'_> {
     /// Returns the seeds from which no agent has responded, excluding the addresses of members and of nodes removed
     /// with `forget`. By default, seeds of the other IP address family are excluded too, because a dual-stack DNS name
     /// lists each server twice.
-    fn unresponsive_seeds(&self) -> Seeds {
+    pub(super) fn unresponsive_seeds(&self) -> Seeds {
         let own_addr = self.gossip.me().addr();
         let mut unresponsive = Seeds::new();
         for (addr, listing) in self.discovery.seeds() {
             let is_awaited = self.seed_wait.both_families || addr.is_ipv4() == own_addr.is_ipv4();
             // `has_answered` is also true for this node's own address, and for an agent of another cluster.
-            if is_awaited && !self.gossip.has_answered(*addr) {
+            if is_awaited && self.peers.at(*addr).is_empty() && !self.gossip.has_answered(*addr) {
                 unresponsive.insert(*addr, listing.clone());
             }
-        }
-        if unresponsive.is_empty() {
-            return unresponsive;
-        }
-
-        for member in self.membership.members.values() {
-            unresponsive.remove(&member.addr);
         }
         for last in self.forgotten.values() {
             unresponsive.remove(&last.addr);
         }
         unresponsive
+    }
+}
+
+/// Classifies a member as recently heard from directly, alive only according to other nodes, or gone. A suspect
+/// member is never in direct contact.
+pub(super) fn contact(
+    member: &Member,
+    gossip: &Gossip,
+    membership: &Membership,
+    now: Instant,
+) -> Contact {
+    let period = gossip.timing().probe_period;
+    let size = membership.members.len();
+    let is_recent = |at| now.duration_since(at) <= direct_contact_window(period, size);
+
+    match member.status {
+        MemberStatus::Alive if gossip.last_heard(member.id).is_some_and(is_recent) => {
+            Contact::Direct
+        }
+        MemberStatus::Alive | MemberStatus::Suspect => Contact::Reported,
+        MemberStatus::Failed | MemberStatus::Left => Contact::Remembered,
     }
 }
 

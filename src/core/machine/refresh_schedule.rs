@@ -2,10 +2,13 @@
 
 use std::time::{Duration, Instant};
 
+use super::change_urgency::Urgency;
 use crate::node::NodeId;
 
 /// Interval at which the agent rechecks how long ago it last heard from each member and from the local server.
 const AGE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Time per seed between two checks of all seeds, while no ballot depends on them. It makes their cost constant.
+const SEED_CHECK_SPACING: Duration = Duration::from_millis(20);
 
 /// Dirty flags and timestamps that decide what to recompute after a batch of input.
 #[derive(Debug)]
@@ -14,6 +17,7 @@ pub(super) struct RefreshTracker {
     seen_index: Option<u64>,
     /// Time at which the agent last checked how long each member and the local server have been silent.
     aged_at: Instant,
+    seeds_checked_at: Instant,
     /// Set if the views for API readers must be recomputed at the end of the current batch of input.
     outdated: bool,
     /// Set if the membership has changed in a way that can wait for the periodic check.
@@ -38,6 +42,7 @@ impl RefreshTracker {
         Self {
             seen_index: None,
             aged_at: now,
+            seeds_checked_at: now,
             outdated: true,
             has_deferred: false,
             silent_voters: Vec::new(),
@@ -60,12 +65,24 @@ impl RefreshTracker {
         self.seen_index = None;
     }
 
-    /// Lets the changes between the membership versions `before` and `after` wait for the periodic check.
-    pub(super) fn defer(&mut self, before: u64, after: u64) {
-        if self.seen_index == Some(before) && before != after {
+    /// Records how soon the changes between the membership versions `before` and `after` must be evaluated.
+    pub(super) fn record_changes(&mut self, before: u64, after: u64, urgency: Urgency) {
+        if urgency == Urgency::Immediate {
+            self.force_refresh();
+        } else if self.seen_index == Some(before) {
             self.seen_index = Some(after);
-            self.has_deferred = true;
+            self.has_deferred |= urgency == Urgency::Deferred;
         }
+    }
+
+    /// Returns true if a check of so many `seeds` is due, and then schedules the next.
+    pub(super) fn poll_seed_check(&mut self, seeds: usize, now: Instant) -> bool {
+        let interval = SEED_CHECK_SPACING * u32::try_from(seeds).unwrap_or(u32::MAX);
+        let is_due = now.duration_since(self.seeds_checked_at) >= interval;
+        if is_due {
+            self.seeds_checked_at = now;
+        }
+        is_due
     }
 
     /// Returns whether the membership, now at version `index`, must be re-evaluated, and why. That is needed when the

@@ -2,12 +2,9 @@
 
 use std::time::Duration;
 
-use rand::SeedableRng as _;
+use rand::{RngExt as _, SeedableRng as _};
 
-use super::{
-    peer_view::{PeerViewBuilder, SeedWaitPolicy},
-    *,
-};
+use super::{change_urgency::Urgency, *};
 use crate::{
     bootstrap::{
         Attestation, BallotTiming, BootstrapPolicy, BootstrapRecord, Config, Contact,
@@ -19,6 +16,7 @@ use crate::{
     membership_rpc::{self, ReportedServerState},
     node::{Endpoints, Epoch, Role, Tags},
     signing::fixture::key,
+    string_enum::StringEnum as _,
 };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -161,20 +159,11 @@ fn reasons(machine: &Machine) -> Vec<&'static str> {
 
 /// Returns what bootstrap learns about `members` from a node that has had no direct contact with any of them.
 fn peer_view_of(members: &[&Member], now: Instant) -> bootstrap::PeerView {
-    let by_id = members.iter().map(|peer| (peer.id, Member::clone(peer)));
-    let membership = Membership {
-        index: 1,
-        members: by_id.collect(),
-    };
-    let builder = PeerViewBuilder {
-        gossip: &gossip(now),
-        membership: &membership,
-        discovery: &Discovery::default(),
-        forgotten: &BTreeMap::new(),
-        seed_wait: SeedWaitPolicy::default(),
-        duplicate: None,
-    };
-    builder.build(now)
+    let mut machine = machine(now);
+    for member in members {
+        machine.set_member(member.id, Some(Member::clone(member)), now);
+    }
+    machine.bootstrap.peers().view().clone()
 }
 
 /// Bootstrap must count every peer that may vote or may have voted, even one that is down.
@@ -273,14 +262,10 @@ fn seed_of_no_known_member_counts_as_unresponsive() {
     const IPV4_ONLY: bool = false;
     const BOTH_FAMILIES: bool = true;
     let now = now();
-    let gossip = gossip(now);
-    assert_eq!(gossip.me().addr(), addr(THIS_NODE));
-    let known = member(MEMBER, MemberStatus::Alive, HAS_VOTED, now);
-    let membership = Membership {
-        index: 1,
-        members: [(known.id, known)].into(),
-    };
-    let forgotten = [(
+    let mut machine = machine(now);
+    assert_eq!(machine.me().addr(), addr(THIS_NODE));
+    add_member(&mut machine, MEMBER, MemberStatus::Alive, now);
+    machine.forgotten = [(
         id(FORGOTTEN),
         LastNodeGeneration {
             epoch: Epoch(1),
@@ -297,23 +282,12 @@ fn seed_of_no_known_member_counts_as_unresponsive() {
         addr(UNKNOWN),
         unknown_ipv6,
     ];
-    let mut discovery = Discovery::default();
-    discovery.set_seeds(listed.into_iter().map(|addr| (addr, "test".into())), now);
+    machine.set_seeds(listed, now);
 
-    let silent_seeds = |both_families| {
-        let seed_wait = SeedWaitPolicy {
-            both_families,
-            ..SeedWaitPolicy::default()
-        };
-        let builder = PeerViewBuilder {
-            gossip: &gossip,
-            membership: &membership,
-            discovery: &discovery,
-            forgotten: &forgotten,
-            seed_wait,
-            duplicate: None,
-        };
-        let peer_view = builder.build(now);
+    let mut silent_seeds = |both_families| {
+        machine.seeds.wait.both_families = both_families;
+        machine.update_peer_view(now);
+        let peer_view = machine.bootstrap.peers().view().clone();
         assert_eq!(
             peer_view.seeds,
             listed.len() - 1,
@@ -347,21 +321,16 @@ fn seed_keeps_the_time_at_which_it_was_first_listed() {
 }
 
 #[test]
-fn peer_view_goes_stale_when_seeds_or_contact_change() {
+fn peer_view_goes_stale_when_seeds_change_and_follows_a_failure_at_once() {
     const PEER: u8 = 1;
     const NEW_SEED: u8 = 3;
     let now = now();
     let mut machine = machine(now);
     add_member(&mut machine, PEER, MemberStatus::Alive, now);
-    let is_view_stale = |machine: &Machine| {
-        machine
-            .peer_view_builder()
-            .has_aged(&machine.bootstrap, now)
-    };
+    let is_view_stale = |machine: &Machine| machine.peer_view_builder().have_seeds_changed();
 
-    // Bootstrap gets its view of the peers only this once.
-    let peer_view = machine.peer_view_builder().build(now);
-    machine.bootstrap.handle_sightings(peer_view, now);
+    // Bootstrap gets its view of the seeds only this once.
+    machine.update_peer_view(now);
     assert!(!is_view_stale(&machine));
 
     machine.set_seeds([addr(NEW_SEED)], now);
@@ -370,9 +339,9 @@ fn peer_view_goes_stale_when_seeds_or_contact_change() {
     machine.set_seeds(Vec::<Seed>::new(), now);
     assert!(!is_view_stale(&machine), "the seeds are as before");
 
-    let peer = machine.membership.members.get_mut(&id(PEER)).unwrap();
-    peer.status = MemberStatus::Failed;
-    assert!(is_view_stale(&machine), "the peer has failed");
+    add_member(&mut machine, PEER, MemberStatus::Failed, now);
+    let peer = &machine.bootstrap.peers().view().nodes[&id(PEER)];
+    assert_eq!(peer.contact, Contact::Remembered);
 }
 
 /// A provider without a result may yet list the hosts of an existing cluster, so bootstrap waits with the reason
@@ -848,7 +817,7 @@ fn reachability_is_reported_only_for_active_members() {
 
 fn add_member(machine: &mut Machine, number: u8, status: MemberStatus, now: Instant) {
     let peer = member(number, status, HAS_VOTED, now);
-    machine.membership.members.insert(peer.id, peer);
+    machine.set_member(peer.id, Some(peer), now);
 }
 
 fn establish_cluster_with_only_voter(machine: &mut Machine, voter: u8, now: Instant) {
@@ -998,4 +967,83 @@ fn only_a_failed_non_voter_of_an_established_cluster_is_reaped() {
         endpoints: Endpoints::new(),
     });
     assert!(!may_reap(&failed, Some(&cluster)));
+}
+
+/// Returns the member `number` in a random state, mostly that of a bystander.
+fn random_member(number: u8, rng: &mut StdRng, now: Instant) -> Member {
+    let status = MemberStatus::ALL[rng.random_range(0..MemberStatus::ALL.len())];
+    let mut member = member(number, status, NEVER_VOTES, now);
+    let metadata = Arc::make_mut(&mut member.metadata);
+    match rng.random_range(0..12) {
+        0 => member.addr = addr(rng.random_range(0..4)),
+        1 => metadata.founding.attestation = Attestation::HoldsData,
+        2 => metadata.founding.server_up = Some(false),
+        3 => metadata.founding.cluster_id = Some([8; 16].into()),
+        4 => metadata.expect = NonZeroU16::new(3),
+        5 => metadata.role = Role::Observer,
+        6 => ReservedTag::Events.write(&mut metadata.tags, Some("[]")),
+        7 => metadata.founding.may_vote = true,
+        _ => {}
+    }
+    member
+}
+
+#[test]
+fn change_without_urgency_alters_no_answer() {
+    const VOTER: u8 = 1;
+    let now = now();
+    let mut rng = StdRng::seed_from_u64(1);
+    let evaluate = |machine: &mut Machine| {
+        machine.refresh_tracker.force_refresh();
+        machine.finish_input(now);
+        (
+            machine.founding.clone(),
+            machine.quorum.clone(),
+            machine.voters.report.clone(),
+        )
+    };
+
+    for has_cluster in [false, true] {
+        let config = Config {
+            terms: None,
+            ..machine(now).bootstrap.config().clone()
+        };
+        let record = NodeRecord {
+            epoch: Epoch(1),
+            founding: BootstrapRecord::blank(key(THIS_NODE)),
+        };
+        let mut machine = Machine::new(gossip(now), config, record, StdRng::seed_from_u64(1), now);
+        for number in 1..=20 {
+            add_member(&mut machine, number, MemberStatus::Alive, now);
+        }
+        if has_cluster {
+            let report = EstablishedReport {
+                cluster_id: [7; 16].into(),
+                config_index: Some(1),
+                voters: vec![VoterRef::Id(id(VOTER)).into()],
+                highest_number: None,
+                adopt: true,
+            };
+            machine.bootstrap.established(&report, now).unwrap();
+            save(&mut machine, now);
+        }
+
+        let mut skipped = 0;
+        let mut before = evaluate(&mut machine);
+        for step in 0..3_000 {
+            let member = random_member(rng.random_range(1..=4), &mut rng, now);
+            let id = member.id;
+            let member = rng.random_ratio(9, 10).then_some(member);
+            let urgency = machine.evaluation().urgency(id, member.as_ref());
+            machine.set_member(id, member, now);
+
+            let after = evaluate(&mut machine);
+            if urgency == Urgency::None {
+                assert_eq!(before, after, "cluster: {has_cluster}, step {step}");
+                skipped += 1;
+            }
+            before = after;
+        }
+        assert!(skipped > 50, "cluster: {has_cluster}, {skipped} skipped");
+    }
 }

@@ -2,9 +2,17 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Instant};
 
-use super::{Machine, peer_view::may_vote, rpc_dispatch, voter_succession::Surroundings, zone_of};
+use super::{
+    Machine,
+    change_urgency::{Evaluation, Urgency},
+    follower_summary::FollowerSummary,
+    peer_view::{contact, may_vote},
+    rpc_dispatch,
+    voter_succession::Surroundings,
+    zone_of,
+};
 use crate::{
-    bootstrap::{Certificate, Contact, FounderExpectation, PeerView, Status},
+    bootstrap::{Certificate, Contact, FounderExpectation, SeedView, Status},
     escape::shown,
     gossip::{self, MetadataTooLarge},
     membership::{
@@ -19,9 +27,6 @@ use crate::{
 
 /// Maximum number of servers that an agent pings at once because it must be in direct contact with them to bootstrap.
 const MAX_CONTACTED_SERVERS: usize = 16;
-/// Largest number of members for which bootstrap's view is rebuilt after every change. In larger clusters, observers
-/// that join are added once a second, because rebuilding the view for each of them takes quadratic time.
-const MAX_EAGERLY_REFRESHED_MEMBERS: usize = 16;
 
 /// Borrows the [`Surroundings`] field by field. Unlike a method, this leaves the succession free to be changed.
 macro_rules! surroundings {
@@ -51,26 +56,38 @@ impl Machine {
         self.server.record_poll(has_answered);
     }
 
-    /// Passes the current members and seeds to bootstrap. Also starts checking whether unresponsive seeds run an agent
+    /// Makes bootstrap evaluate the members and seeds. Also starts checking whether unresponsive seeds run an agent
     /// with an incompatible protocol version, which bootstrap must rule out before it votes.
     pub(super) fn update_peer_view(&mut self, now: Instant) {
-        let mut peer_view = self.peer_view_builder().build(now);
-        let may_bootstrap = self.bootstrap.cluster().is_none() && self.bootstrap.may_vote();
-        if may_bootstrap {
-            self.prepare_ballot(&peer_view, now);
+        // Direct contact matters only until a cluster is known.
+        let has_cluster = self.bootstrap.cluster().is_some();
+        if !has_cluster {
+            self.bootstrap
+                .update_contacts(|id| match self.membership.members.get(&id) {
+                    Some(member) => contact(member, &self.gossip, &self.membership, now),
+                    None => Contact::Remembered,
+                });
         }
 
-        // Bootstrap lengthens its timeouts to fit the round trip to the farthest datacenter with a server.
+        let unanswered = self.peer_view_builder().unresponsive_seeds();
+        let may_bootstrap = !has_cluster && self.bootstrap.may_vote();
+        if may_bootstrap {
+            self.prepare_ballot(now);
+        }
+
+        // Bootstrap lengthens its timeouts to fit the round trip to the farthest datacenter with a server that it
+        // exchanges messages with.
         let longest_delay = self
             .membership
             .active_servers()
+            .filter(|server| may_bootstrap || server.founding.knowledge.is_some())
             .map(|server| self.gossip.link_delay(server.id))
             .max();
         self.bootstrap
             .adapt_to_link(longest_delay.unwrap_or_default());
 
         let seeds_to_check = if may_bootstrap {
-            self.seeds.wait.due_checks(&peer_view.unanswered_seeds, now)
+            self.seeds.wait.due_checks(&unanswered, now)
         } else {
             Vec::new()
         };
@@ -78,24 +95,21 @@ impl Machine {
         if may_bootstrap {
             protocols.unreachable = self
                 .peer_view_builder()
-                .unreachable_older_instances(&peer_view.unanswered_seeds);
+                .unreachable_older_instances(&unanswered);
         }
-        // An incompatible peer may have a vote. Counting it also lets an operator declare it gone.
-        peer_view
-            .counted
-            .silent
-            .extend(protocols.incompatible.keys());
 
-        let seed_peers = self
-            .membership
-            .active()
-            .filter(|member| self.seeds.discovery.seeds().contains_key(&member.addr));
-        self.bootstrap
-            .set_seed_peers(seed_peers.map(|member| member.id).collect());
+        let listed = self.seeds.discovery.seeds().keys();
+        let seeds = SeedView {
+            count: listed.filter(|addr| !self.gossip.is_own(**addr)).count(),
+            unanswered,
+            incompatible: protocols.incompatible.keys().copied().collect(),
+            has_unheard_provider: self.seeds.discovery.has_unheard_provider(),
+            duplicate: self.duplicate,
+        };
 
         // The rollback guard holds the local server back until peers have confirmed that its data is not from an old
         // snapshot. If no voter's server runs, it also waits briefly for silent voters, which may have been recovered.
-        // The three setters only store their values; `handle_sightings` acts on them.
+        // The three setters only store their values; `handle_seeds` acts on them.
         let running = self
             .membership
             .active_servers()
@@ -105,18 +119,21 @@ impl Machine {
         self.bootstrap.set_protocols(protocols);
         self.bootstrap
             .set_seed_coverage(self.seeds.discovery.coverage());
-        self.bootstrap.handle_sightings(peer_view, now);
+        self.bootstrap.handle_seeds(seeds, now);
 
         self.refresh_tracker.mark_seen(self.membership.index);
     }
 
     /// Pings the servers that this node has not heard from directly, which the probe schedule may take long to reach. If
     /// the servers run in several datacenters, the initial members are spread over those instead of over zones.
-    fn prepare_ballot(&mut self, peer_view: &PeerView, now: Instant) {
+    fn prepare_ballot(&mut self, now: Instant) {
+        let peer_view = self.bootstrap.peers().view();
+        // A server that announces a cluster takes no part in a ballot.
         let unheard = self.membership.active_servers().filter(|server| {
             let contact = peer_view.nodes.get(&server.id).map(|node| node.contact);
             server.status == MemberStatus::Alive
                 && server.expect.is_some()
+                && server.founding.cluster_id.is_none()
                 && contact == Some(Contact::Reported)
         });
         for server in unheard.take(MAX_CONTACTED_SERVERS) {
@@ -149,12 +166,14 @@ impl Machine {
         };
 
         let own = self.gossip.own_metadata();
-        // An observer that only follows the servers withholds its changes, because every member would have to verify
-        // and forward each one.
-        if own.role == Role::Observer {
-            summary = self
-                .observer_summary
-                .select((summary, own.founding), &self.membership, now);
+        // A follower withholds its changes, because every member would have to verify and forward each one.
+        if self.bootstrap.is_follower() {
+            let me = (self.gossip.me().id, own.role);
+            summary =
+                self.follower_summary
+                    .select(me, (summary, own.founding), &self.membership, now);
+        } else {
+            self.follower_summary = FollowerSummary::default();
         }
 
         if own.founding != summary {
@@ -508,53 +527,57 @@ impl Machine {
         }
     }
 
-    /// Copies changed members from gossip into the cached membership view.
-    pub(super) fn sync_membership(&mut self) {
-        // In a large cluster, bootstrap's view is rebuilt only at the next periodic check if every changed member is a
-        // bystander (see `is_bystander`) both before and after its change. A new member has no earlier state to check,
-        // and a removed one is never a bystander.
-        let mut can_wait = self.membership.members.len() > MAX_EAGERLY_REFRESHED_MEMBERS;
-
+    /// Copies changed members from gossip into the cached membership view and into bootstrap's.
+    pub(super) fn sync_membership(&mut self, now: Instant) {
+        let mut urgency = Urgency::None;
         while let Some(id) = self.gossip.poll_change() {
-            let after = self.gossip.member(id);
-            if can_wait {
-                let before = self.membership.members.get(&id);
-                let was_bystander = before.is_none_or(|member| self.is_bystander(member));
-                let is_bystander = after
-                    .as_ref()
-                    .is_some_and(|member| self.is_bystander(member));
-                can_wait = was_bystander && is_bystander;
+            let member = self.gossip.member(id);
+            if urgency < Urgency::Immediate {
+                urgency = urgency.max(self.evaluation().urgency(id, member.as_ref()));
             }
-
-            match after {
-                Some(member) => self.membership.members.insert(id, member),
-                None => self.membership.members.remove(&id),
-            };
+            self.set_member(id, member, now);
         }
 
         let previous_index = self.membership.index;
         self.membership.index = self.gossip.index();
-        if can_wait {
-            self.refresh_tracker
-                .defer(previous_index, self.membership.index);
+        self.refresh_tracker
+            .record_changes(previous_index, self.membership.index, urgency);
+    }
+
+    pub(super) fn evaluation(&self) -> Evaluation<'_> {
+        Evaluation {
+            me: self.gossip.me().id,
+            bootstrap: &self.bootstrap,
+            membership: &self.membership,
+            status: &self.founding,
+            quorum: &self.quorum,
+            is_succession_idle: self.voters.succession.is_idle(),
         }
     }
 
-    /// Returns true for a live observer that announces nothing that this node does not know. A member whose metadata is
-    /// missing looks like an observer that may vote.
-    fn is_bystander(&self, member: &Member) -> bool {
-        let BootstrapSummary {
-            cluster_id,
-            knowledge,
-            may_vote,
-            ..
-        } = member.founding;
-        let is_known = cluster_id.is_none()
-            || cluster_id == self.bootstrap.cluster().map(|cluster| cluster.id);
-        member.role == Role::Observer
-            && member.status.is_active()
-            && !may_vote
-            && knowledge.is_none()
-            && is_known
+    /// Adds, replaces or removes one member, without evaluating the change.
+    pub(super) fn set_member(&mut self, id: NodeId, member: Option<Member>, now: Instant) {
+        if id != self.gossip.me().id {
+            let builder = self.peer_view_builder();
+            let entry = member
+                .as_ref()
+                .map(|member| builder.describe_peer(member, now));
+            self.bootstrap.set_peer(id, entry);
+        }
+
+        let new_addr = member.as_ref().map(|member| member.addr);
+        let before = match member {
+            Some(member) => self.membership.members.insert(id, member),
+            None => self.membership.members.remove(&id),
+        };
+        let old_addr = before
+            .map(|member| member.addr)
+            .filter(|addr| Some(*addr) != new_addr);
+
+        for addr in old_addr.into_iter().chain(new_addr) {
+            for (peer, counts) in self.peer_view_builder().count_at(addr) {
+                self.bootstrap.set_counted(peer, counts.then_some(addr));
+            }
+        }
     }
 }

@@ -3,6 +3,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
     time::Instant,
 };
 
@@ -28,7 +29,9 @@ use crate::{
             forget_directive::NodeTombstone,
         },
         paxos::{acceptor::Participation, electorate::Electorate},
-        peer_view::{Attestation, PeerView, PeerViewEntry, SeedCoverage},
+        peer_view::{
+            Attestation, Contact, PeerTable, PeerView, PeerViewEntry, SeedCoverage, SeedView,
+        },
         server_report::{EstablishedReport, ServerReport},
         storage::start_history::StartHistory,
     },
@@ -40,7 +43,7 @@ use crate::{
 pub(crate) struct DecisionInputs {
     config: Config,
     own_entry: Founder,
-    peer_view: PeerView,
+    peers: PeerTable,
     seed_coverage: SeedCoverage,
     protocols: ProtocolCheckResults,
     /// The servers that may cast a Paxos vote, including this one.
@@ -107,7 +110,7 @@ impl DecisionInputs {
         let mut inputs = Self {
             config,
             own_entry: founder,
-            peer_view: PeerView::default(),
+            peers: PeerTable::default(),
             seed_coverage: SeedCoverage::default(),
             protocols: ProtocolCheckResults::default(),
             electorate: Electorate::default(),
@@ -159,7 +162,11 @@ impl DecisionInputs {
     }
 
     pub(crate) fn peer_view(&self) -> &PeerView {
-        &self.peer_view
+        self.peers.view()
+    }
+
+    pub(crate) fn peers(&self) -> &PeerTable {
+        &self.peers
     }
 
     pub(crate) fn seed_coverage(&self) -> SeedCoverage {
@@ -180,10 +187,33 @@ impl DecisionInputs {
 
     /// Replaces the view of peers and seed addresses, and resets the set of possible Paxos participants from it. This
     /// node always counts as a participant, and never as a peer.
-    pub(crate) fn set_peer_view(&mut self, peer_view: PeerView) {
-        self.peer_view = peer_view;
-        self.peer_view.nodes.remove(&self.own_entry.id);
-        self.electorate.clone_from(&self.peer_view.counted);
+    pub(crate) fn set_peer_view(&mut self, mut peer_view: PeerView) {
+        peer_view.nodes.remove(&self.own_entry.id);
+        self.peers = PeerTable::new(peer_view);
+        self.reset_electorate();
+    }
+
+    /// Like [`Self::set_peer_view`], but keeps the peers.
+    pub(crate) fn set_seed_view(&mut self, seeds: SeedView) {
+        self.peers.set_seeds(seeds);
+        self.reset_electorate();
+    }
+
+    pub(crate) fn set_peer(&mut self, id: NodeId, entry: Option<PeerViewEntry>) {
+        self.peers.set(id, entry);
+    }
+
+    pub(crate) fn set_counted(&mut self, id: NodeId, addr: Option<SocketAddr>) {
+        self.peers.set_counted(id, addr);
+        self.electorate.set(id, addr);
+    }
+
+    pub(crate) fn update_contacts(&mut self, contact_of: impl Fn(NodeId) -> Contact) {
+        self.peers.update_contacts(contact_of);
+    }
+
+    fn reset_electorate(&mut self) {
+        self.electorate.clone_from(&self.peers.view().counted);
         self.electorate
             .ids
             .insert(self.own_entry.id, self.own_entry.addr);
@@ -198,7 +228,7 @@ impl DecisionInputs {
         settled: &BTreeSet<NodeId>,
         forgotten: &BTreeMap<NodeId, NodeTombstone>,
     ) {
-        self.peer_view.adjust_electorate(
+        self.peers.view().adjust_electorate(
             &mut self.electorate,
             self.own_entry.id,
             effects,
@@ -213,17 +243,21 @@ impl DecisionInputs {
         if id == self.own_entry.id {
             return true;
         }
-        let Some(node) = self.peer_view.nodes.get(&id).filter(|node| node.is_alive()) else {
+        let Some(node) = self
+            .peers
+            .view()
+            .nodes
+            .get(&id)
+            .filter(|node| node.is_alive())
+        else {
             return false;
         };
 
         // A peer at this node's own address is never alive. Of two live peers at one address, only the one with the
         // higher id counts. Ids say nothing about age, so that may be the departed one until gossip declares it failed.
         let addr = node.founder.addr;
-        let is_successor = |(other, successor): (&NodeId, &PeerViewEntry)| {
-            *other > id && successor.is_alive() && successor.founder.addr == addr
-        };
-        addr != self.own_entry.addr && !self.peer_view.nodes.iter().any(is_successor)
+        let is_successor = |other: &NodeId| *other > id && self.is_in_view(*other);
+        addr != self.own_entry.addr && !self.peers.at(addr).iter().any(is_successor)
     }
 
     /// Returns true if a node or address that an operator declared permanently gone is in fact alive according to
@@ -231,17 +265,14 @@ impl DecisionInputs {
     pub(crate) fn is_responding(&self, gone: GoneTarget) -> bool {
         match gone {
             GoneTarget::Id(id) => self.is_in_view(id),
-            GoneTarget::Addr(addr) => self
-                .peer_view
-                .nodes
-                .values()
-                .any(|node| node.is_alive() && node.founder.addr == addr),
+            GoneTarget::Addr(addr) => self.peers.at(addr).iter().any(|id| self.is_in_view(*id)),
         }
     }
 
     /// Returns true if gossip shows the peer `id` as alive.
     pub(crate) fn is_in_view(&self, id: NodeId) -> bool {
-        self.peer_view
+        self.peers
+            .view()
             .nodes
             .get(&id)
             .is_some_and(PeerViewEntry::is_alive)
@@ -252,7 +283,7 @@ impl DecisionInputs {
         if id == self.own_entry.id {
             return Some(&self.own_entry);
         }
-        let founder = self.peer_view.nodes.get(&id).map(|node| &node.founder);
+        let founder = self.peers.view().nodes.get(&id).map(|node| &node.founder);
         founder.filter(|founder| !founder.endpoints.is_empty())
     }
 
@@ -261,7 +292,8 @@ impl DecisionInputs {
         if id == self.own_entry.id {
             return self.own_entry.name.to_string();
         }
-        self.peer_view
+        self.peers
+            .view()
             .nodes
             .get(&id)
             .map_or_else(|| id.to_string(), |node| node.founder.name.to_string())
@@ -507,7 +539,7 @@ impl DecisionInputs {
     /// Returns the reason why this node refuses every ballot at the moment, if it does.
     fn refusal(&self) -> Option<Refusal> {
         // A vote is unsafe if it cannot be saved, or if another agent could vote under the same id (`duplicate`).
-        if self.storage.fault.is_some() || self.peer_view.duplicate.is_some() {
+        if self.storage.fault.is_some() || self.peers.view().duplicate.is_some() {
             Some(Refusal::Fault)
         } else if self.config.role == Role::Observer
             || self.config.admission != BootstrapPolicy::Found
@@ -581,7 +613,8 @@ impl DecisionInputs {
 
     /// Returns the live peers that have the server role.
     pub(crate) fn alive_servers(&self) -> impl Iterator<Item = &PeerViewEntry> {
-        self.peer_view
+        self.peers
+            .view()
             .nodes
             .values()
             .filter(|node| node.role == Role::Server && node.is_alive())
@@ -589,22 +622,12 @@ impl DecisionInputs {
 
     /// Returns the id, name and addresses of every node known to gossip, including this one.
     pub(crate) fn known_nodes(&self) -> Vec<&Founder> {
-        let others = self.peer_view.nodes.values().map(|node| &node.founder);
+        let others = self.peers.view().nodes.values().map(|node| &node.founder);
         others.chain([&self.own_entry]).collect()
-    }
-
-    /// Returns the ids of the peers that are sent changes in the replicated state, alive or not.
-    pub(crate) fn replica_ids(&self) -> Vec<NodeId> {
-        self.peer_view
-            .nodes
-            .iter()
-            .filter(|(_, node)| !node.only_pulls())
-            .map(|(id, _)| *id)
-            .collect()
     }
 
     /// Returns the ids of all known peers, alive or not.
     pub(crate) fn peer_ids(&self) -> Vec<NodeId> {
-        self.peer_view.nodes.keys().copied().collect()
+        self.peers.view().nodes.keys().copied().collect()
     }
 }

@@ -202,7 +202,7 @@ fn former_voters_that_return_as_a_majority_learn_of_their_removal_from_a_seed() 
 
         // The two are a live majority of their old voter list. The seed is a current voter.
         let seed = &deployment.agents[0];
-        returning.machine.set_seed_peers([id(seed.host)].into());
+        returning.machine.set_seed_peer(id(seed.host), true);
         returning.see(&[fellow_voter, seed.host]);
         returning.attest(server_with_data(removed, no_start_counter));
 
@@ -229,7 +229,7 @@ fn voter_that_was_away_for_long_resumes_without_a_key() {
     assert!(!returning.voters().contains(&seed), "it joined later");
 
     running_voter(&mut deployment, seed).report_voters(NEWEST_INDEX, &[absent, seed, other_voter]);
-    returning.machine.set_seed_peers([id(seed)].into());
+    returning.machine.set_seed_peer(id(seed), true);
     returning.attest(server_with_data(absent, start_counter));
 
     deployment.inform(&mut returning);

@@ -27,6 +27,10 @@ impl Electorate {
     /// Returns the number of distinct servers. An unanswered address that belongs to a known server is not counted
     /// twice.
     pub fn len(&self) -> usize {
+        if self.silent.is_empty() {
+            return self.ids.len();
+        }
+
         let known: BTreeSet<&SocketAddr> = self.ids.values().collect();
         let unknown = self.silent.iter().filter(|addr| !known.contains(addr));
         self.ids.len() + unknown.count()
@@ -35,6 +39,14 @@ impl Electorate {
     /// Returns true if no server is counted.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
+    }
+
+    /// Counts the server `id` at `addr`, or stops counting it.
+    pub(crate) fn set(&mut self, id: NodeId, addr: Option<SocketAddr>) {
+        match addr {
+            Some(addr) => self.ids.insert(id, addr),
+            None => self.ids.remove(&id),
+        };
     }
 
     /// Adds the servers in `other` to this set.

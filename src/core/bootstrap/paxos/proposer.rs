@@ -23,7 +23,7 @@ use crate::{
         storage::outbox::Outbox,
         timers::BootstrapTimers,
     },
-    node::NodeId,
+    node::{NodeId, Role},
 };
 
 /// Further resends for which a ballot waits if a whole zone has not promised. Otherwise two lost messages could put all
@@ -175,7 +175,11 @@ impl Proposer<'_> {
         match self.paxos.conclude(&self.inputs.participation()) {
             Some(state) => {
                 let push = Body::state_push(state);
-                self.outbox.push_to_all(self.inputs.replica_ids(), &push);
+                let peers = self.inputs.peer_view().nodes.values();
+                let recipients = peers
+                    .filter(|node| node.role == Role::Server || node.knowledge.is_some())
+                    .map(|node| node.founder.id);
+                self.outbox.push_to_all(recipients.collect(), &push);
             }
             None => self.send_pending_requests(),
         }

@@ -1,8 +1,48 @@
 //! Compares replicated state digests from gossip to decide whether to push state to a peer, pull from it, or both.
+//!
+//! A *replica* announces its digest and is sent changes. A *follower* announces none, and pulls from the replicas. Observers
+//! are followers. In all but small fleets, so are the hosts that have the server role but neither a vote nor a server.
 
 use std::collections::BTreeMap;
 
-use crate::{bootstrap::peer_view::PeerViewEntry, node::NodeId};
+use crate::{
+    bootstrap::{
+        cluster::Cluster,
+        peer_view::{PeerView, PeerViewEntry},
+    },
+    node::{NodeId, Role},
+};
+
+/// Largest number of members among which every server is a replica: that of the largest usual set of voters.
+const MAX_SMALL_FLEET: usize = 7;
+
+pub(crate) fn is_small_fleet(peers: &PeerView) -> bool {
+    peers.nodes.len() < MAX_SMALL_FLEET
+}
+
+/// Returns the peers that are sent changes in the replicated state, alive or not. A host that has just joined is not
+/// among them: it pulls anyway, and every member would dial it.
+pub(crate) fn replicas<'a>(
+    peers: &'a PeerView,
+    cluster: Option<&'a Cluster>,
+) -> impl Iterator<Item = &'a PeerViewEntry> {
+    peers.nodes.values().filter(move |node| {
+        let has_say = || cluster.is_some_and(|cluster| cluster.has_say(node.founder.id));
+        let is_awaited = node.role == Role::Server && (is_small_fleet(peers) || has_say());
+        node.knowledge.is_some() || is_awaited
+    })
+}
+
+/// Returns the peer that a host without any state asks first. One in direct contact is best, because the others may not
+/// have heard of this host yet, and could not answer.
+pub(crate) fn first_source(peers: &PeerView) -> Option<NodeId> {
+    let sources = peers
+        .nodes
+        .values()
+        .filter(|node| node.is_alive() && (node.knowledge.is_some() || node.cluster_id.is_some()));
+    let best = sources.max_by_key(|node| (node.contact, node.knowledge.is_some()))?;
+    Some(best.founder.id)
+}
 
 /// The anti-entropy action needed to synchronise the replicated state with one peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,14 +59,12 @@ pub(crate) enum StateSyncAction {
 
 impl StateSyncAction {
     /// Returns the action needed for each live peer whose digest differs from `ours`.
-    pub(crate) fn for_peers(
+    pub(crate) fn for_peers<'a>(
         ours: Option<u64>,
-        nodes: &BTreeMap<NodeId, PeerViewEntry>,
+        nodes: impl Iterator<Item = &'a PeerViewEntry>,
     ) -> BTreeMap<NodeId, Self> {
-        let alive = nodes
-            .iter()
-            .filter(|(_, node)| node.is_alive() && !node.only_pulls());
-        let compared = alive.map(|(id, node)| (*id, Self::between(ours, node.knowledge)));
+        let alive = nodes.filter(|node| node.is_alive());
+        let compared = alive.map(|node| (node.founder.id, Self::between(ours, node.knowledge)));
         compared
             .filter(|(_, difference)| *difference != Self::None)
             .collect()
