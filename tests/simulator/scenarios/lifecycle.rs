@@ -7,6 +7,7 @@ use chronik_core::bootstrap::{Decision, Group};
 use crate::world::{HostIndex, Simulation};
 
 pub(crate) mod bootstrap;
+mod followers;
 pub(crate) mod many_servers;
 pub(crate) mod partitions;
 pub(crate) mod server_loss;
