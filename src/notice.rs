@@ -24,6 +24,10 @@ const MAX_NAMES: usize = 10;
 const HISTORY_CAPACITY: usize = 256;
 /// An event with more servers than this is kept only until the next list, so that a large fleet's do not fill the history.
 const MAX_OUTDATED_SERVERS: usize = 16;
+/// Limit on the members in all events about members. Each may keep an outdated record of about 2 KiB in memory.
+const MAX_RECORDED_MEMBERS: usize = 2_048;
+/// Time for which an event is exempt from that limit, so that streams and long polls get it.
+const MIN_RETENTION: Duration = Duration::from_secs(60);
 
 /// The event type of a notice, as named in logs and in `--on`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -787,14 +791,13 @@ fn fill_placeholders(text: &str, values: &[(&str, String)]) -> String {
 }
 
 /// Joins the first [`MAX_NAMES`] names with commas, and counts the rest.
-fn join_names(names: impl Iterator<Item = String>) -> String {
-    let names: Vec<String> = names.collect();
-    if names.len() <= MAX_NAMES {
-        return names.join(", ");
+fn join_names(names: impl ExactSizeIterator<Item = String>) -> String {
+    let rest = names.len().saturating_sub(MAX_NAMES);
+    let shown = Vec::from_iter(names.take(MAX_NAMES)).join(", ");
+    if rest == 0 {
+        return shown;
     }
-
-    let (shown, rest) = names.split_at(MAX_NAMES);
-    format!("{} and {} more", shown.join(", "), rest.len())
+    format!("{shown} and {rest} more")
 }
 
 /// The latest notices, oldest first.
@@ -888,11 +891,28 @@ impl History {
         };
         let view = event.to_notice().map(Arc::new);
         self.events.push_back((Arc::new(event), view));
+        self.limit_recorded_members(notice.at);
+    }
+
+    /// Drops the oldest events about members while they name too many.
+    fn limit_recorded_members(&mut self, now: Instant) {
+        let mut recorded: usize = self.events().map(|event| event.members.len()).sum();
+        self.events.retain(|(event, _)| {
+            let is_dropped = recorded > MAX_RECORDED_MEMBERS
+                && event.member_change().is_some()
+                && event.at + MIN_RETENTION <= now;
+            if is_dropped {
+                recorded -= event.members.len();
+            }
+            !is_dropped
+        });
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use chronik_core::{membership::Metadata, node::Epoch};
+
     use super::*;
 
     #[test]
@@ -907,12 +927,44 @@ mod tests {
 
     #[test]
     fn list_of_names_is_truncated_after_ten() {
-        let many = (1..=12).map(|number| format!("n{number}"));
+        let many = (1..=12_u8).map(|number| format!("n{number}"));
 
         assert_eq!(
             join_names(many),
             "n1, n2, n3, n4, n5, n6, n7, n8, n9, n10 and 2 more"
         );
+    }
+
+    #[test]
+    fn old_events_about_many_members_are_dropped_and_others_stay() {
+        let begin = crate::os::clock::now();
+        let id = "00000000-0000-0000-0000-000000000001".parse().unwrap();
+        let member = Member {
+            id,
+            addr: ([10, 0, 0, 1], 7946).into(),
+            status: MemberStatus::Alive,
+            metadata: Metadata::placeholder(id).into(),
+            epoch: Epoch(1),
+            since: begin,
+            last_heard: None,
+            degraded: false,
+            rtt: None,
+            reach: None,
+            coordinate: None,
+        };
+        let mut history = History::default();
+        let mut add = |template, count, at| {
+            history.add(Event {
+                members: vec![member.clone(); count].into(),
+                ..Event::new(template, (at, at), vec![], None, &[])
+            });
+            Vec::from_iter(history.events().map(|event| event.number))
+        };
+
+        add(&USER, 1, begin);
+        add(&JOINED, MAX_RECORDED_MEMBERS, begin);
+        assert_eq!(add(&FAILED, 1, begin), [1, 2, 3]);
+        assert_eq!(add(&LEFT, 1, begin + MIN_RETENTION), [1, 3, 4]);
     }
 
     #[test]

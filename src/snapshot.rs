@@ -1,5 +1,6 @@
-//! Defines the immutable snapshot of the agent's state. The agent publishes a new one after every change. The HTTP API,
-//! library callers and the retry-join loop read it instead of querying the event loop.
+//! Defines the immutable snapshot of the agent's state. The agent publishes a new one after every change, or after
+//! several in a large fleet. The HTTP API, library callers and the retry-join loop read it instead of querying the
+//! event loop.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -436,7 +436,7 @@ impl EventLoop {
         deadlines
             .into_iter()
             .flatten()
-            .fold(self.publisher.next_deadline(), Instant::min)
+            .fold(self.publisher.next_deadline(&self.machine), Instant::min)
     }
 
     /// Handles the one input that woke the event loop.
@@ -766,9 +766,14 @@ impl EventLoop {
     /// Publishes a snapshot if the members, the quorum or the bootstrap status have changed, or a refresh is due. With
     /// it, this updates the service manager, the gossip tags and the cache of peers. Otherwise it does nothing.
     fn publish(&mut self, now: Instant) {
-        if !self.publisher.is_due(&self.machine, now) {
+        if !self
+            .publisher
+            .is_due(&self.machine, self.replies.needs_flush(), now)
+        {
             return;
         }
+        let has_change = self.publisher.has_change(&self.machine, now);
+        let began = now + now.elapsed();
 
         // Do not report an in-process restart as stopping, or the service manager would kill the restarted node.
         let is_leaving = self.leaving.deadline.is_some();
@@ -803,6 +808,9 @@ impl EventLoop {
         let writes = self.persister.writes;
         self.publisher
             .publish(&self.machine, quotas, writes, self.leaving.deadline, now);
+        if has_change {
+            self.publisher.record_change(began.elapsed());
+        }
 
         // The cache holds the addresses that the next start contacts, and stays as it is during a leave. A node with a
         // fault may run under a temporary identity, whose members must not replace the cached peers of the stored one.
@@ -894,6 +902,8 @@ impl EventLoop {
                     .into_iter()
                     .map(|(addr, error)| JoinOutcome { addr, error })
                     .collect();
+                // The client's next read must show the members that it has joined.
+                self.publisher.refresh(now);
                 self.replies.join_ended(join, outcomes);
             }
             Event::KeysAnswered(query, answers) => self.replies.keys_answered(query, answers),

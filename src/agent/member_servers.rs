@@ -1,11 +1,9 @@
 //! Lists the usable members with the role `server`, in a deployment that uses only discovery.
 
+use std::collections::BTreeSet;
+
 use chronik_core::{
-    membership::Member,
-    mode::VoterSource,
-    node::Role,
-    quorum::QuorumStatus,
-    view::{UsableMember, View},
+    membership::Member, mode::VoterSource, node::Role, quorum::QuorumStatus, view::View,
 };
 
 use crate::{
@@ -33,15 +31,16 @@ pub(super) fn applies(snapshot: &Snapshot, voters: VoterSource, view: &View) -> 
 
 pub(super) fn list(snapshot: &Snapshot, view: &View) -> Result<ServerList, ServersUnknown> {
     // A departed host that waited for a cluster stays in the view while its endpoints work.
-    let is_stray = |usable: &UsableMember| {
-        let member = snapshot.membership.members.get(&usable.id);
-        member.is_some_and(|member| expects_cluster(member, &snapshot.founding))
-    };
+    let all = snapshot.membership.members.values();
+    let strays: BTreeSet<_> = all
+        .filter(|member| expects_cluster(member, &snapshot.founding))
+        .map(|member| member.id)
+        .collect();
 
     let members = view.members().ok_or(ServersUnknown::Joining)?;
-    let servers = members
-        .iter()
-        .filter(|member| member.role == Role::Server && !member.is_draining && !is_stray(member));
+    let servers = members.iter().filter(|member| {
+        member.role == Role::Server && !member.is_draining && !strays.contains(&member.id)
+    });
 
     Ok(ServerList {
         servers: servers.map(|member| member.server.clone()).collect(),

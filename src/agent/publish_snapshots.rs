@@ -125,15 +125,19 @@ impl Publisher {
     }
 
     /// Returns the time at which the event loop must wake up to publish the agent's state again.
-    pub(super) fn next_deadline(&self) -> Instant {
-        let deadlines = [
+    pub(super) fn next_deadline(&self, machine: &Machine) -> Instant {
+        let paused_until = self.schedule.paused_until();
+        let has_news = self.is_outdated(machine) || self.has_discovery_news();
+        let changes = [
+            has_news.then_some(paused_until),
             self.view.next_update(),
-            self.view.tracker.next_probe(),
             self.server_changes.deadline(),
         ];
-        deadlines
+        changes
             .into_iter()
             .flatten()
+            .map(|at| at.max(paused_until))
+            .chain(self.view.tracker.next_probe())
             .fold(self.refresh_at + REFRESH_SLACK, Instant::min)
     }
 
@@ -290,12 +294,25 @@ impl Publisher {
         }
     }
 
-    /// Returns true if the agent's state has changed since it was last published, or a periodic refresh is due.
-    pub(super) fn is_due(&self, machine: &Machine, now: Instant) -> bool {
-        now >= self.refresh_at
-            || self.is_outdated(machine)
-            || self.has_discovery_news()
-            || self.is_view_due(now)
+    /// Returns true if a refresh is due, or a change that need not wait for others. None waits if it concerns the cluster,
+    /// or if it `is_awaited` by a client whose next read must show it.
+    pub(super) fn is_due(&self, machine: &Machine, is_awaited: bool, now: Instant) -> bool {
+        let concerns_cluster = self.has_cluster_news(machine)
+            && (machine.founding().cluster.is_some() || self.latest.founding.cluster.is_some());
+        let may_publish = is_awaited || concerns_cluster || now >= self.schedule.paused_until();
+        now >= self.refresh_at || (may_publish && self.has_change(machine, now))
+    }
+
+    /// Returns true if the agent's state has changed since it was last published.
+    pub(super) fn has_change(&self, machine: &Machine, now: Instant) -> bool {
+        self.is_outdated(machine) || self.has_discovery_news() || self.is_view_due(now)
+    }
+
+    /// Records how long it took to publish the change in the latest snapshot.
+    pub(super) fn record_change(&mut self, duration: Duration) {
+        let members = self.latest.membership.members.len();
+        self.schedule
+            .record_change(self.latest.taken, duration, members);
     }
 
     /// Schedules the next refresh, and returns true if this one needs a snapshot.
@@ -330,8 +347,12 @@ impl Publisher {
     fn is_outdated(&self, machine: &Machine) -> bool {
         let last = &self.latest;
         last.membership.index != machine.membership().index + self.view.completeness_changes
-            || last.founding.index != machine.founding().index
-            || last.quorum.index != machine.quorum().index
+            || self.has_cluster_news(machine)
+    }
+
+    fn has_cluster_news(&self, machine: &Machine) -> bool {
+        self.latest.founding.index != machine.founding().index
+            || self.latest.quorum.index != machine.quorum().index
     }
 
     /// Publishes the agent's state and logs what has changed since the last time. `leave_by` is the leave deadline, if
@@ -535,6 +556,10 @@ fn dial_usage(stats: DialStats) -> [QuotaUsage; 2] {
 /// Logs at debug level each member that is new or has restarted or has a new status. The events reported to operators
 /// summarise the same changes.
 fn log_changes(before: &Membership, after: &Membership) {
+    if !tracing::enabled!(target: MEMBERS_LOG_TARGET, tracing::Level::DEBUG) {
+        return;
+    }
+
     for (id, member) in &after.members {
         let name = &member.name;
         let addr = member.addr;

@@ -397,7 +397,6 @@ impl Machine {
         if is_allowed && let Some(peer) = self.gossip.peer(id) {
             self.gossip.forget(peer, now);
             self.sync_membership(now);
-            self.update_peer_view(now);
         }
     }
 

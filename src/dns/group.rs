@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use chronik_core::node::Endpoints;
+use chronik_core::{node::Endpoints, view::UsableServer};
 
 use super::{
     record::{Record, labels_below, normalize_name},
@@ -18,7 +18,7 @@ use super::{
 #[derive(Debug, Default)]
 pub(super) struct Group {
     addresses: BTreeSet<IpAddr>,
-    endpoints: Vec<Arc<Endpoints>>,
+    hosts: Vec<Arc<UsableServer>>,
     /// The `HOST:PORT` of each SRV record of the group's own name. Only a service has any.
     own_endpoints: Vec<String>,
     /// The records by the labels before the group's name: none, or `_SERVICE._tcp.`.
@@ -30,8 +30,8 @@ impl Group {
         self.addresses.insert(ip);
     }
 
-    pub(super) fn add_endpoints(&mut self, endpoints: &Arc<Endpoints>) {
-        self.endpoints.push(Arc::clone(endpoints));
+    pub(super) fn add_endpoints(&mut self, host: &Arc<UsableServer>) {
+        self.hosts.push(Arc::clone(host));
     }
 
     pub(super) fn add_service(&mut self, service: &Service) {
@@ -57,7 +57,7 @@ impl Group {
 
     fn encode(&self, origin: &str) -> BTreeMap<String, Vec<Record>> {
         let mut by_prefix = BTreeMap::<String, Vec<Record>>::new();
-        for (service, endpoint) in self.endpoints.iter().flat_map(|all| services(all)) {
+        for (service, endpoint) in self.hosts.iter().flat_map(|host| services(&host.endpoints)) {
             if let Some(record) = target::service_record(endpoint, origin) {
                 let prefix = normalize_name(&format!("_{service}._tcp"));
                 by_prefix.entry(prefix).or_default().push(record);

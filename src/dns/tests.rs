@@ -369,11 +369,9 @@ fn view(count: u16, ip: fn(u16) -> IpAddr) -> View {
         is_draining: false,
         server: host(number, ip(number)).into(),
     };
-    View {
-        completeness: Completeness::Complete,
-        members: (1..=count).map(member).collect(),
-        ..View::default()
-    }
+    let mut view = View::new(Completeness::Complete, Vec::new());
+    view.members.extend((1..=count).map(member));
+    view
 }
 
 /// Returns a view with a member for each list of `NAME=HOST:PORT`.

@@ -110,7 +110,7 @@ impl Zone {
                 self.group(name);
             }
         } else {
-            self.add_host(member, &names);
+            self.add_host(&member.server, &names);
         }
     }
 
@@ -127,11 +127,10 @@ impl Zone {
         }
     }
 
-    fn add_host(&mut self, host: &UsableServer, names: &[impl AsRef<str>]) {
-        let endpoints = Arc::new(host.endpoints.clone());
+    fn add_host(&mut self, host: &Arc<UsableServer>, names: &[impl AsRef<str>]) {
         for name in names {
             let group = self.group(name.as_ref());
-            group.add_endpoints(&endpoints);
+            group.add_endpoints(host);
             // A client that asks for addresses does not say which service it wants, so any failing check excludes the host.
             if !host.has_failing_check {
                 group.add_address(host.ip);

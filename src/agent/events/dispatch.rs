@@ -124,13 +124,7 @@ mod tests {
             is_draining: false,
             server: UsableServer::of(&serving, None).into(),
         };
-        let cut_off = |members| {
-            Arc::new(View {
-                completeness: Completeness::CutOff,
-                members,
-                ..View::default()
-            })
-        };
+        let cut_off = |members| Arc::new(View::new(Completeness::CutOff, members));
         let mut snapshot = FullSnapshot::new(public.into());
 
         snapshot.view = cut_off(vec![listed]);

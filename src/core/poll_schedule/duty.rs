@@ -5,6 +5,7 @@
 //! agent then derives the same ranking, without any further message.
 
 use std::{
+    collections::BTreeSet,
     net::SocketAddr,
     time::{Duration, Instant},
 };
@@ -142,14 +143,16 @@ impl PollView<'_> {
 
     /// Returns the number of seeds and voters that are down. Their replacements may soon be listed.
     pub(super) fn losses(&self) -> usize {
-        let is_lost_seed =
-            |member: &&Member| !member.status.is_active() && self.seeds.contains(&member.addr);
-        let lost_seeds = self
-            .membership
-            .members
-            .values()
-            .filter(is_lost_seed)
-            .count();
+        let members = self.membership.members.values();
+        let mut down = members
+            .filter(|member| !member.status.is_active())
+            .peekable();
+        if down.peek().is_none() {
+            return self.quorum.missing.len();
+        }
+
+        let seeds = BTreeSet::from_iter(self.seeds);
+        let lost_seeds = down.filter(|member| seeds.contains(&member.addr)).count();
 
         lost_seeds + self.quorum.missing.len()
     }

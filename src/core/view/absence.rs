@@ -51,6 +51,7 @@ impl Absence {
         member: &Member,
         has_proven_address: bool,
         was_listed: bool,
+        min_interval: Duration,
         now: Instant,
     ) -> Self {
         // A member can advertise any address, so requests go only to one that is known to be its own.
@@ -70,6 +71,7 @@ impl Absence {
                 &endpoint,
                 checks.remove(&name),
                 was_listed,
+                min_interval,
                 now,
             ) {
                 endpoints.insert(name, probes);

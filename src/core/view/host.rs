@@ -36,6 +36,7 @@ pub(super) struct Situation {
     /// The last time at which this agent heard from nobody, so that gossip's `alive` meant nothing.
     pub(super) deaf_at: Option<Instant>,
     pub(super) probes_services: bool,
+    pub(super) min_probe_interval: Duration,
     pub(super) now: Instant,
 }
 
@@ -86,6 +87,10 @@ impl Host {
     }
 
     pub(super) fn handle_member(&mut self, member: &Member) {
+        if self.member == *member {
+            return;
+        }
+
         let before = std::mem::replace(&mut self.member, member.clone());
         self.is_familiar |= member.status.is_active();
         self.has_proven_address &= member.addr == before.addr;
@@ -135,7 +140,13 @@ impl Host {
         let may_stay = self.is_familiar && !self.is_replaced && self.is_within_hold(now);
         let is_wanted = situation.probes_services || shows_server(&self.member);
         if self.absence.is_none() && may_stay && is_wanted {
-            let absence = Absence::new(&self.member, self.has_proven_address, self.is_listed, now);
+            let absence = Absence::new(
+                &self.member,
+                self.has_proven_address,
+                self.is_listed,
+                situation.min_probe_interval,
+                now,
+            );
             self.absence = Some(Box::new(absence));
         }
 
@@ -322,5 +333,5 @@ fn describe(member: &Member) -> UsableMember {
 
 /// Until its metadata arrives, a member appears as an observer that is named after its id.
 fn is_placeholder(member: &Member) -> bool {
-    member.role == Role::Observer && member.name.as_str() == member.id.to_string()
+    member.role == Role::Observer && member.id.is_printed_as(member.name.as_str())
 }

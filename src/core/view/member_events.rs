@@ -33,11 +33,23 @@ pub fn between<'a>(
     after: &'a Membership,
     me: NodeId,
 ) -> Vec<(MemberChange, &'a Member)> {
-    let was_live = MemberSet::of(before.active());
-    let live = MemberSet::of(after.active());
+    // A change can affect only the members that share a name or an address with the one that has changed.
+    let changed = MemberSet::of(differing(before, after).chain(differing(after, before)));
+    let [old, new] = [before, after].map(|membership| {
+        let members = membership.members.values();
+        Vec::from_iter(members.filter(|member| changed.has_name_or_addr_of(member)))
+    });
+    let [was_live, live] = [&old, &new].map(|members| {
+        MemberSet::of(
+            members
+                .iter()
+                .copied()
+                .filter(|member| member.status.is_active()),
+        )
+    });
 
     let mut changes = Vec::new();
-    for known in before.members.values().filter(|member| member.id != me) {
+    for known in old.into_iter().filter(|member| member.id != me) {
         let current = after.members.get(&known.id);
         if was_live.contains(known) {
             changes.extend(departure(known, current, &live));
@@ -57,7 +69,7 @@ pub fn between<'a>(
     }
 
     let departed = MemberSet::of(changes.iter().map(|(_, member)| *member));
-    for member in after.members.values() {
+    for member in new {
         let known = before.members.get(&member.id);
         let is_unchanged =
             known.is_some_and(|known| was_live.contains(known) && known.epoch == member.epoch);
@@ -73,6 +85,20 @@ pub fn between<'a>(
 
     changes.sort_by_key(|(change, _)| *change);
     changes
+}
+
+/// Returns the members of `one` that `other` lacks, or may have in another state.
+fn differing<'a>(one: &'a Membership, other: &'a Membership) -> impl Iterator<Item = &'a Member> {
+    let state = |member: &Member| {
+        (
+            member.addr,
+            member.epoch,
+            member.status,
+            Arc::as_ptr(&member.metadata),
+        )
+    };
+    let members = one.members.values();
+    members.filter(move |member| other.members.get(&member.id).map(state) != Some(state(member)))
 }
 
 /// Holds back the failures that an agent sees while it is cut off, for as long as those members' services work.

@@ -94,6 +94,7 @@ pub(super) enum Finding {
 pub(super) struct EndpointProbes {
     pub(super) series: ProbeSeries,
     pub(super) finding: Finding,
+    min_interval: Duration,
     max_interval: Duration,
     is_at_own_address: bool,
     /// True if the service has worked during this absence, and has not been seen to stop. Otherwise only its full check
@@ -111,6 +112,7 @@ impl EndpointProbes {
         endpoint: &str,
         check: Option<AnnouncedCheck>,
         was_listed: bool,
+        min_interval: Duration,
         now: Instant,
     ) -> Option<Self> {
         let (host, own_port) = endpoint.rsplit_once(':')?;
@@ -139,6 +141,7 @@ impl EndpointProbes {
         Some(Self {
             series: ProbeSeries::new(addr, kind, now),
             finding: Finding::Pending,
+            min_interval,
             max_interval,
             is_at_own_address: named.is_some_and(|ip| ip == agent.ip() || ip.is_unspecified()),
             is_same_service: false,
@@ -199,7 +202,7 @@ impl EndpointProbes {
         } else if is_down {
             self.series.repeat_after(CHECK_INTERVAL);
         } else {
-            let interval = self.series.interval + INTERVAL_STEP;
+            let interval = self.min_interval.max(self.series.interval + INTERVAL_STEP);
             self.series.repeat_after(interval.min(self.max_interval));
         }
     }

@@ -1,6 +1,11 @@
 //! Keeps the [`View`] current, and asks for the probes on which it depends.
 
-use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Instant};
+use std::{
+    collections::BTreeMap,
+    net::SocketAddr,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use super::{
     completeness::{CompletenessRule, hears_nobody},
@@ -17,6 +22,8 @@ use crate::{
 
 /// With more live members, only agents that have clients probe, so that a service is not flooded when its agent restarts.
 const SMALL_FLEET: usize = 16;
+/// The shortest interval between two probes of an endpoint, per live member, because all of them may probe it.
+const PROBE_INTERVAL_PER_MEMBER: Duration = Duration::from_millis(1);
 /// Limits the sockets that a mass failure takes.
 const MAX_PROBES_IN_FLIGHT: usize = 4_096;
 
@@ -88,20 +95,15 @@ impl ViewTracker {
         self.mark_replaced_hosts();
         self.update_absences(inputs, now);
 
-        let view = self.build_view(inputs, now);
-        self.activity = self.assess_activity(&view, now);
+        let has_changed = self.update_view(inputs, now);
+        self.activity = self.assess_activity(&self.current, now);
         self.next_update = self
             .hosts
             .values()
             .filter_map(|host| host.next_deadline(now))
             .min();
         self.next_probe = self.earliest_probe();
-
-        if view == *self.current {
-            return false;
-        }
-        self.current = Arc::new(view);
-        true
+        has_changed
     }
 
     /// Returns the probes to start now.
@@ -121,6 +123,11 @@ impl ViewTracker {
                 probes.push(probe);
             }
             self.next_update = earlier(self.next_update, host.next_deadline(now));
+
+            // Further probes may be due, so `next_probe` stays.
+            if self.probes_in_flight >= MAX_PROBES_IN_FLIGHT {
+                return probes;
+            }
         }
 
         self.next_probe = self.earliest_probe();
@@ -172,6 +179,10 @@ impl ViewTracker {
             }
         }
 
+        if self.hosts.len() == members.len() {
+            return;
+        }
+
         // An agent that is cut off may reap members that are alive.
         let keeps_removed = !self.current.is_complete();
         self.hosts
@@ -194,6 +205,8 @@ impl ViewTracker {
             is_alone: live_members == 1,
             deaf_at: self.deaf_at,
             probes_services: inputs.has_clients || live_members <= SMALL_FLEET,
+            min_probe_interval: PROBE_INTERVAL_PER_MEMBER
+                * u32::try_from(live_members).unwrap_or(u32::MAX),
             now,
         };
         for host in self.hosts.values_mut() {
@@ -218,7 +231,7 @@ impl ViewTracker {
         }
     }
 
-    fn build_view(&mut self, inputs: &ViewInputs<'_>, now: Instant) -> View {
+    fn update_view(&mut self, inputs: &ViewInputs<'_>, now: Instant) -> bool {
         let completeness = self
             .rule
             .update(self.current.completeness, inputs, &self.hosts, now);
@@ -229,20 +242,22 @@ impl ViewTracker {
                 .values()
                 .any(|host| host.is_unaccounted_for() && host.is_serving(now));
 
-        let mut members = Vec::new();
+        let mut members = Vec::with_capacity(self.hosts.len());
         for host in self.hosts.values_mut() {
             let usable = host.usable(has_lost_only_gossip, now);
             host.record_listing(usable.is_some(), completeness);
             members.extend(usable);
         }
-        members.sort_by(|one, other| (&one.name, one.id).cmp(&(&other.name, other.id)));
+        if completeness == self.current.completeness && members == self.current.by_id {
+            return false;
+        }
 
         let lists_others = members.iter().any(|member| member.id != inputs.me.id);
-        View {
-            completeness,
+        self.current = Arc::new(View {
             is_sole_survivor: is_cut_off && !lists_others,
-            members,
-        }
+            ..View::new(completeness, members)
+        });
+        true
     }
 
     fn assess_activity(&self, view: &View, now: Instant) -> Activity {
@@ -274,18 +289,23 @@ impl ViewTracker {
     /// Marks the absent hosts whose gossip address a later agent has, as after a restart without state. That agent
     /// speaks for the services there.
     fn mark_replaced_hosts(&mut self) {
-        let mut latest = BTreeMap::new();
+        let absent = self
+            .hosts
+            .values()
+            .filter(|host| !host.member.status.is_active());
+        let mut latest: BTreeMap<_, _> = absent.map(|host| (host.member.addr, None)).collect();
         for host in self.hosts.values().filter(|host| host.has_metadata) {
-            let rank = (host.member.status == MemberStatus::Alive, host.member.epoch);
-            let best = latest.entry(host.member.addr).or_insert(rank);
-            *best = rank.max(*best);
+            if let Some(best) = latest.get_mut(&host.member.addr) {
+                let rank = (host.member.status == MemberStatus::Alive, host.member.epoch);
+                *best = Some(rank).max(*best);
+            }
         }
 
         for host in self.hosts.values_mut() {
             let rank = (false, host.member.epoch);
             let has_successor = latest
                 .get(&host.member.addr)
-                .is_some_and(|best| *best > rank);
+                .is_some_and(|best| *best > Some(rank));
             host.is_replaced = has_successor && !host.member.status.is_active();
         }
     }

@@ -30,16 +30,32 @@ pub struct View {
     pub is_sole_survivor: bool,
     /// The live members, and those whose services have outlived their agents, sorted by name.
     pub members: Vec<UsableMember>,
+    /// The same members, sorted by id.
+    pub(super) by_id: Vec<UsableMember>,
 }
 
 impl View {
+    pub fn new(completeness: Completeness, mut by_id: Vec<UsableMember>) -> Self {
+        by_id.sort_by_key(|member| member.id);
+        let mut members = by_id.clone();
+        members.sort_by(|one, other| one.name.cmp(&other.name));
+
+        Self {
+            completeness,
+            is_sole_survivor: false,
+            members,
+            by_id,
+        }
+    }
+
     /// Returns false if no answer may say that something does not exist.
     pub fn is_complete(&self) -> bool {
         self.completeness == Completeness::Complete
     }
 
     pub fn member(&self, id: NodeId) -> Option<&UsableMember> {
-        self.members.iter().find(|member| member.id == id)
+        let position = self.by_id.binary_search_by_key(&id, |member| member.id);
+        self.by_id.get(position.ok()?)
     }
 
     /// Returns `None` while the agent joins, because a part of the list would make clients drop the rest.
@@ -91,8 +107,13 @@ pub struct UsableServer {
 
 impl UsableServer {
     pub fn of(agent: &Member, leader: Option<NodeId>) -> Self {
-        let mut tags = agent.tags.clone();
-        tags.retain(|key, _| !ReservedTag::has_prefix(key));
+        let visible = agent
+            .tags
+            .iter()
+            .filter(|(key, _)| !ReservedTag::has_prefix(key));
+        let tags = visible
+            .map(|(key, value)| (key.clone(), value.clone()))
+            .collect();
 
         Self {
             name: agent.name.clone(),

@@ -10,9 +10,10 @@ use axum::{
 use bytes::Bytes;
 use chronik_core::{
     membership::{Coordinate, Member, MemberStatus, datacenter},
-    node::{Role, TagKey, Tags},
+    node::{ClusterName, NodeId, Role, TagKey, Tags},
     view::{View, check_results},
 };
+use serde::{Serialize, Serializer};
 
 use crate::{
     api::{self, bootstrap::ServerState},
@@ -38,12 +39,7 @@ pub(crate) async fn get(
     let body = if filter.is_empty() {
         cached_body(&api, &snapshot)
     } else {
-        json(&members(
-            &snapshot,
-            &snapshot.view,
-            &snapshot.versions,
-            &filter,
-        ))
+        render_members(&snapshot, &snapshot.view, &snapshot.versions, &filter)
     };
     Ok(IndexedResponse::new(&snapshot, index(&snapshot), body).to_response(&headers))
 }
@@ -51,12 +47,12 @@ pub(crate) async fn get(
 /// Returns the unfiltered JSON body of `GET /v1/members`, cached until the agent next publishes its state.
 pub(crate) fn cached_body(api: &Api, snapshot: &FullSnapshot) -> Bytes {
     let render = || {
-        json(&members(
+        render_members(
             snapshot,
             &snapshot.view,
             &snapshot.versions,
             &Filter::default(),
-        ))
+        )
     };
     api.shared
         .response_cache
@@ -165,23 +161,48 @@ fn sources(snapshot: &Snapshot) -> BTreeMap<SocketAddr, &'static str> {
     sources
 }
 
-fn members(
+/// Renders an [`api::VersionedMembers`]. Building that first would take several times the memory of the response.
+fn render_members(
     snapshot: &Snapshot,
     view: &View,
     versions: &MemberVersions,
     filter: &Filter,
-) -> api::VersionedMembers {
-    let shown = snapshot
-        .membership
-        .members
-        .values()
-        .filter(|member| filter.matches(member));
-    api::VersionedMembers {
-        cluster: snapshot.about.cluster.clone(),
+) -> Bytes {
+    json(&MembersBody {
+        cluster: &snapshot.about.cluster,
         myself: snapshot.about.id,
         index: snapshot.membership.index,
         complete: view.is_complete(),
-        members: to_api_members(snapshot, versions, shown).collect(),
+        members: MatchingMembers {
+            snapshot,
+            versions,
+            filter,
+        },
+    })
+}
+
+#[derive(Serialize)]
+struct MembersBody<'a> {
+    cluster: &'a ClusterName,
+    #[serde(rename = "self")]
+    myself: NodeId,
+    index: u64,
+    complete: bool,
+    members: MatchingMembers<'a>,
+}
+
+/// Converts each member only when it is written.
+struct MatchingMembers<'a> {
+    snapshot: &'a Snapshot,
+    versions: &'a MemberVersions,
+    filter: &'a Filter,
+}
+
+impl Serialize for MatchingMembers<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let members = self.snapshot.membership.members.values();
+        let shown = members.filter(|member| self.filter.matches(member));
+        serializer.collect_seq(to_api_members(self.snapshot, self.versions, shown))
     }
 }
 
@@ -305,5 +326,18 @@ mod tests {
                 .collect();
             assert_eq!(names, expected, "{filters}");
         }
+    }
+
+    /// Parses the response, and checks that the documented type renders it alike.
+    fn members(
+        snapshot: &Snapshot,
+        view: &View,
+        versions: &MemberVersions,
+        filter: &Filter,
+    ) -> api::VersionedMembers {
+        let body = render_members(snapshot, view, versions, filter);
+        let parsed = serde_json::from_slice(&body).unwrap();
+        assert_eq!(json(&parsed), body);
+        parsed
     }
 }
