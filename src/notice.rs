@@ -624,6 +624,7 @@ impl Event {
         tally: Option<Tally>,
         more: &[(&str, String)],
     ) -> Self {
+        subjects.shrink_to_fit();
         subjects.sort_by(|one, other| one.name.cmp(&other.name));
         let names = join_names(subjects.iter().map(|subject| match subject.remark {
             "" => subject.name.clone(),
@@ -866,7 +867,7 @@ impl History {
     }
 
     /// Assigns the next sequence number to a notice and stores it, dropping the oldest one if the history is full.
-    pub(crate) fn add(&mut self, notice: Event) {
+    pub(crate) fn add(&mut self, notice: Event) -> Arc<Event> {
         self.last += 1;
         *self.counts.entry(notice.kind).or_default() += u64::from(!notice.is_past);
 
@@ -890,8 +891,10 @@ impl History {
             ..notice
         };
         let view = event.to_notice().map(Arc::new);
-        self.events.push_back((Arc::new(event), view));
-        self.limit_recorded_members(notice.at);
+        let event = Arc::new(event);
+        self.events.push_back((event.clone(), view));
+        self.limit_recorded_members(event.at);
+        event
     }
 
     /// Drops the oldest events about members while they name too many.

@@ -465,18 +465,15 @@ impl Publisher {
 }
 
 /// Logs the notices and adds them to the history in `next`. Returns those for the handlers.
-fn record_notices(notices: Vec<Event>, next: &mut Snapshot) -> Vec<Event> {
+fn record_notices(notices: Vec<Event>, next: &mut Snapshot) -> Vec<Arc<Event>> {
     let mut new_events = Vec::new();
     for notice in notices {
-        Arc::make_mut(&mut next.notices).add(notice.clone());
+        let notice = Arc::make_mut(&mut next.notices).add(notice);
         // A notice about something that happened before this agent started is kept in the history, but not logged.
         if !notice.is_past {
             let since = next.about.started.wall_at(notice.since);
             notice.log(&humantime::format_rfc3339_seconds(since).to_string());
-            new_events.push(Event {
-                number: next.notices.last(),
-                ..notice
-            });
+            new_events.push(notice);
         }
     }
     new_events

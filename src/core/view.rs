@@ -10,6 +10,7 @@
 mod absence;
 pub mod announced_check;
 pub mod check_results;
+mod compact_maps;
 mod completeness;
 mod host;
 mod inputs;
@@ -24,6 +25,7 @@ mod tracker;
 mod usable;
 
 pub use self::{
+    compact_maps::{TagList, UsableEndpoints},
     inputs::ViewInputs,
     tracker::ViewTracker,
     usable::{Completeness, UsableMember, UsableServer, View},

@@ -40,7 +40,7 @@ pub(super) fn by_name<'a>(
 ) -> BTreeMap<&'a EndpointName, Service> {
     let mut services = BTreeMap::<_, Service>::new();
     for server in servers.iter().flat_map(|list| &list.servers) {
-        for (name, endpoint) in &server.endpoints {
+        for (name, endpoint) in &*server.endpoints {
             if is_server_endpoint(name.as_str()) {
                 let service = services.entry(name).or_default();
                 service.instances.extend(Instance::new(endpoint, server.ip));
@@ -50,7 +50,7 @@ pub(super) fn by_name<'a>(
     let of_servers: BTreeSet<_> = services.keys().copied().collect();
 
     for member in members.iter().filter(|member| !member.is_draining) {
-        for (name, endpoint) in &member.endpoints {
+        for (name, endpoint) in &*member.endpoints {
             let belongs_to_server = member.role == Role::Server
                 && (of_servers.contains(name)
                     || is_in_server_set(name.as_str(), &member.endpoints));

@@ -8,7 +8,7 @@ use std::{
 
 use chronik_core::{
     node::Role,
-    view::{Completeness, UsableMember, UsableServer, View},
+    view::{Completeness, UsableEndpoints, UsableMember, UsableServer, View},
 };
 use hickory_proto::{
     op::{Edns, Message, MessageType, OpCode, Query, ResponseCode},
@@ -380,7 +380,7 @@ fn view_with_endpoints(lists: &[&str]) -> View {
     for (member, list) in view.members.iter_mut().zip(lists) {
         let pairs = list.split(' ').filter_map(|pair| pair.split_once('='));
         let endpoints = pairs.map(|(name, address)| (name.parse().unwrap(), address.to_owned()));
-        Arc::make_mut(&mut member.server).endpoints = endpoints.collect();
+        Arc::make_mut(&mut member.server).endpoints = UsableEndpoints::Only(endpoints.collect());
     }
     view
 }

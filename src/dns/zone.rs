@@ -99,7 +99,7 @@ impl Zone {
         self.group(&own_name).add_address(member.ip);
 
         let mut names = vec![own_name, "members.".to_owned()];
-        for (key, value) in &member.tags {
+        for (key, value) in member.tags.iter() {
             names.push(format!("{key}.tag."));
             names.push(format!("{value}.{key}.tag."));
         }

@@ -28,7 +28,7 @@ impl Dispatcher {
     }
 
     /// Handles the new events of a snapshot. Call it for every snapshot.
-    pub(crate) fn dispatch(&mut self, events: Vec<Event>, snapshot: &FullSnapshot) {
+    pub(crate) fn dispatch(&mut self, events: Vec<Arc<Event>>, snapshot: &FullSnapshot) {
         if self.handlers.is_empty() {
             return;
         }
@@ -43,7 +43,6 @@ impl Dispatcher {
         }
 
         for event in events {
-            let event = Arc::new(event);
             let subjects = self.admitted_subjects(&event, &snapshot.view);
             self.offer_part(&event, subjects);
         }
@@ -128,7 +127,7 @@ mod tests {
         let mut snapshot = FullSnapshot::new(public.into());
 
         snapshot.view = cut_off(vec![listed]);
-        dispatcher.dispatch(vec![both_failed], &snapshot);
+        dispatcher.dispatch(vec![both_failed.into()], &snapshot);
         assert_eq!(handlers[0].next_batch().await[0].sentence, "node-3 failed");
 
         snapshot.view = cut_off(Vec::new());

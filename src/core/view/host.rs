@@ -16,7 +16,7 @@ use super::{
 use crate::{
     membership::{Member, MemberStatus},
     mode::shows_server,
-    node::Role,
+    node::{Endpoints, Role},
 };
 
 /// Time for which a host has the benefit of the doubt. It outlasts a blip, a pause and a quick restart.
@@ -181,8 +181,7 @@ impl Host {
             return (is_running || is_last_known).then(|| self.announced.clone());
         }
 
-        let mut server = UsableServer::clone(&self.announced.server);
-        let announced = std::mem::take(&mut server.endpoints);
+        let mut endpoints = Endpoints::new();
         for (name, finding) in absence.findings(now) {
             let is_usable = match finding {
                 Finding::Pending => self.is_listed,
@@ -192,15 +191,18 @@ impl Host {
                 }
             };
             if is_usable {
-                server
-                    .endpoints
-                    .insert(name.clone(), announced[name].clone());
+                endpoints.insert(name.clone(), self.announced.endpoints[name].clone());
             }
         }
-        if server.endpoints.is_empty() {
+        if endpoints.is_empty() {
             return None;
         }
+        if endpoints == self.member.endpoints {
+            return Some(self.announced.clone());
+        }
 
+        let mut server = UsableServer::clone(&self.announced.server);
+        server.endpoints = endpoints.into();
         let checks = check_results::results_of(&self.member);
         server.has_failing_check |= checks
             .keys()

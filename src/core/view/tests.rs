@@ -337,6 +337,21 @@ fn agent_without_clients_probes_nothing_in_a_large_fleet() {
 }
 
 #[test]
+fn usable_server_survives_a_round_trip_with_its_endpoints_and_tags_as_objects() {
+    let mut member = web_server(2, start_time());
+    let tags = &mut Arc::make_mut(&mut member.metadata).tags;
+    tags.insert("tier".parse().unwrap(), "prod".to_owned());
+    ReservedTag::Events.write(tags, Some("[]"));
+    let server = super::UsableServer::of(&member, None);
+
+    let shown = serde_json::to_value(&server).unwrap();
+
+    assert_eq!(shown["endpoints"], serde_json::json!(member.endpoints));
+    assert_eq!(shown["tags"], serde_json::json!({"tier": "prod"}));
+    assert_eq!(server, serde_json::from_value(shown).unwrap());
+}
+
+#[test]
 fn server_sees_at_most_twenty_connections_even_from_an_agent_that_is_cut_off() {
     let mut agent = TestAgent::with_live_peers([2]);
     agent.service_probe_result = ProbeOutcome::Open { was_seen: true };

@@ -5,7 +5,10 @@ use std::{net::IpAddr, ops::Deref, sync::Arc};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::check_results;
+use super::{
+    check_results,
+    compact_maps::{TagList, UsableEndpoints},
+};
 use crate::{
     membership::{Member, ReservedTag, datacenter},
     node::{Endpoints, NodeId, NodeName, Role, Tags},
@@ -96,34 +99,38 @@ pub struct UsableServer {
     /// True for the leader.
     pub leader: bool,
     /// The server's addresses, as `HOST:PORT` by name, except for those whose `--endpoint-check` fails.
-    pub endpoints: Endpoints,
+    #[schemars(with = "Endpoints")]
+    pub endpoints: UsableEndpoints,
     #[serde(skip)]
     pub has_failing_check: bool,
     /// The server's datacenter, if its agent announces one.
     pub datacenter: Option<String>,
     /// The agent's tags, except for the reserved ones.
-    pub tags: Tags,
+    #[schemars(with = "Tags")]
+    pub tags: TagList,
 }
 
 impl UsableServer {
     pub fn of(agent: &Member, leader: Option<NodeId>) -> Self {
-        let visible = agent
-            .tags
-            .iter()
-            .filter(|(key, _)| !ReservedTag::has_prefix(key));
-        let tags = visible
-            .map(|(key, value)| (key.clone(), value.clone()))
-            .collect();
+        let mut tags = agent.tags.clone();
+        tags.retain(|key, _| !ReservedTag::has_prefix(key));
+
+        let usable = check_results::usable_endpoints(agent);
+        let endpoints = if usable == agent.endpoints {
+            UsableEndpoints::All(agent.metadata.clone())
+        } else {
+            UsableEndpoints::Only(usable)
+        };
 
         Self {
             name: agent.name.clone(),
             id: agent.id,
             ip: agent.addr.ip(),
             leader: leader == Some(agent.id),
-            endpoints: check_results::usable_endpoints(agent),
+            endpoints,
             has_failing_check: check_results::has_failing_check(agent),
             datacenter: datacenter::of(&agent.tags).map(str::to_owned),
-            tags,
+            tags: tags.into(),
         }
     }
 }

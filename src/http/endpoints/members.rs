@@ -10,7 +10,7 @@ use axum::{
 use bytes::Bytes;
 use chronik_core::{
     membership::{Coordinate, Member, MemberStatus, datacenter},
-    node::{ClusterName, NodeId, Role, TagKey, Tags},
+    node::{ClusterName, NodeId, Role, TagKey},
     view::{View, check_results},
 };
 use serde::{Serialize, Serializer};
@@ -103,8 +103,11 @@ impl RequiredTag {
         query.all("tag").map(Self::parse).collect()
     }
 
-    pub(crate) fn is_in(&self, tags: &Tags) -> bool {
-        tags.get(&self.key) == Some(&self.value)
+    pub(crate) fn is_in<'a>(
+        &self,
+        tags: impl IntoIterator<Item = (&'a TagKey, &'a String)>,
+    ) -> bool {
+        tags.into_iter().any(|tag| tag == (&self.key, &self.value))
     }
 
     fn parse(text: &str) -> Result<Self, Problem> {

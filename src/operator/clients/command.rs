@@ -150,7 +150,9 @@ fn lacks_only_endpoints(template: &str, server: &UsableServer) -> bool {
         .chain(quoted)
         .filter_map(|word| word.parse().ok())
     {
-        server.endpoints.insert(name, "host:1".to_owned());
+        let mut endpoints = (*server.endpoints).clone();
+        endpoints.insert(name, "host:1".to_owned());
+        server.endpoints = endpoints.into();
     }
     render_per_member(template, &[server]).is_ok()
 }

@@ -126,7 +126,7 @@ async fn wait_for_list(
     let mut list = Arc::unwrap_or_clone(snapshot.servers.list.clone().map_err(unavailable)?);
 
     list.servers
-        .retain(|server| tags.iter().all(|tag| tag.is_in(&server.tags)));
+        .retain(|server| tags.iter().all(|tag| tag.is_in(server.tags.iter())));
     if let Some(endpoint) = &endpoint {
         list.servers
             .retain(|server| server.endpoints.contains_key(endpoint));

@@ -275,9 +275,10 @@ fn describe(agent: &Member, leader: Option<NodeId>, view: &View) -> Arc<UsableSe
     let mut server = UsableServer::of(agent, leader);
     if let Some(usable) = view.member(agent.id) {
         let checks = check_results::results_of(agent);
-        server
-            .endpoints
+        let mut endpoints = (*server.endpoints).clone();
+        endpoints
             .retain(|name, _| !checks.contains_key(name) || usable.endpoints.contains_key(name));
+        server.endpoints = endpoints.into();
         server.has_failing_check = usable.has_failing_check;
     }
     Arc::new(server)
