@@ -61,9 +61,12 @@ spec:
             httpGet: {path: "/readyz?for=startup", port: 7948}
             periodSeconds: 1
             failureThreshold: 120
+          # Tolerant, because restarting an agent does not help an overloaded node.
           livenessProbe:
             httpGet: {path: /livez, port: 7948}
-            timeoutSeconds: 5
+            periodSeconds: 20
+            timeoutSeconds: 15
+            failureThreshold: 6
           resources:
             requests: {cpu: 10m, memory: 32Mi}
           securityContext:

@@ -1,6 +1,6 @@
 //! Sends status notifications to systemd, or another service manager that sets `NOTIFY_SOCKET` (sd_notify(3)):
 //! `READY=1` once the sockets are bound and the API responds, `STOPPING=1` when leaving, and `WATCHDOG=1` while the
-//! event loop makes progress. A command that is waiting to start a server sends `STATUS=` and `EXTEND_TIMEOUT_USEC=`.
+//! event loop is not stalled. A command that is waiting to start a server sends `STATUS=` and `EXTEND_TIMEOUT_USEC=`.
 
 use std::{path::Path, time::Duration};
 
@@ -26,6 +26,13 @@ pub(crate) fn extend_timeout(time: Duration) {
     if sd_notify::watchdog_enabled().is_none() {
         let time = u32::try_from(time.as_micros()).unwrap_or(u32::MAX);
         sd_notify::notify(&[NotifyState::ExtendTimeoutUsec(time)]).ok();
+    }
+}
+
+/// Sends a watchdog keep-alive in place of an event loop that is late, if the service manager expects them.
+pub(crate) fn keep_alive() {
+    if sd_notify::watchdog_enabled().is_some() {
+        sd_notify::notify(&[NotifyState::Watchdog]).ok();
     }
 }
 

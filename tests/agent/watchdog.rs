@@ -29,7 +29,7 @@ fn agent_stalled_on_disk_exits_and_bootstraps_after_restart() {
     );
     let log = stuck.log();
     assert!(
-        log.contains("the agent's event loop has been stalled for 8 s"),
+        log.contains("the agent's event loop has been stalled for 8 s or more: it is blocked"),
         "{log}"
     );
 
