@@ -12,7 +12,8 @@ pub(crate) fn peak_kb(pid: u32) -> u64 {
     status_kb(pid, "VmHWM:")
 }
 
-fn status_kb(pid: u32, field: &str) -> u64 {
+/// A field of `/proc/PID/status`, such as `RssAnon:`, in kB.
+pub(crate) fn status_kb(pid: u32, field: &str) -> u64 {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let line = status.lines().find(|line| line.starts_with(field)).unwrap();
     line.split_whitespace().nth(1).unwrap().parse().unwrap()
