@@ -21,14 +21,16 @@ from agents import ChronikAdapter, EquippedAdapter
 from fleet import FleetBench
 from scenarios import Bench, log
 from serf import SerfAdapter
+from storm import ROWS, StormBench
 from wan import WanBench
 
 ADAPTERS = {adapter.name: adapter for adapter in (ChronikAdapter, EquippedAdapter, SerfAdapter)}
 ALL = ["start", "join", "crash", "crash_host", "crash_server", "leave", "steady", "api", "partition", "pause", "loss",
        "busy", "wan_bootstrap", "wan_crash", "wan_crash_host", "wan_baseline", "wan_baseline_host", "wan_partition",
-       "wan_soak", "server_list", "fleet_join", "fleet_growth", "fleet_idle", "fleet_loss", "fleet_replacements"]
+       "wan_soak", "server_list", "fleet_join", "fleet_growth", "fleet_idle", "fleet_loss", "fleet_replacements",
+       "storm"]
 UNSUPPORTED = {"production": [], "serf": ["fleet_idle", "crash_server", "server_list"],
-               "bare": ["crash_server", "server_list", *(x for x in ALL if x.startswith("wan_"))]}
+               "bare": ["crash_server", "server_list", "storm", *(x for x in ALL if x.startswith("wan_"))]}
 
 
 def ints(text):
@@ -49,6 +51,10 @@ def options():
     p.add_argument("--steady-sizes", type=ints, default=[60], help="members, for steady")
     p.add_argument("--api-size", type=int, default=60, help="members, for api")
     p.add_argument("--busy-size", type=int, default=60, help="members, for busy")
+    p.add_argument("--storm-size", type=int, default=100, help="members, for storm")
+    p.add_argument("--starts-per-s", type=float, default=5, help="the rate of growth, for storm")
+    p.add_argument("--event-s", type=float, default=15, help="seconds for which storm counts the costs of an event")
+    p.add_argument("--rows", nargs="+", choices=ROWS, default=ROWS, help="for storm; growth always runs")
     p.add_argument("--reps", type=int, default=16, help="repetitions of every kind of crash, and of leave")
     p.add_argument("--reps-api", type=int, default=3)
     p.add_argument("--reps-join", type=int, default=16)
@@ -103,7 +109,7 @@ def main():
     for x in opt.scenarios:
         log(f"{opt.agent}: {x} (load {os.getloadavg()[0]:.2f})")
         try:
-            group = {"wan": WanBench, "fleet": FleetBench}.get(x.split("_")[0])
+            group = {"wan": WanBench, "fleet": FleetBench, "storm": StormBench}.get(x.split("_")[0])
             getattr(group(bench) if group else bench, x)()
         except Exception as e:
             failed.append(x)
