@@ -27,6 +27,7 @@ mod net;
 mod output;
 mod read_only_context;
 mod settings;
+mod starvation;
 mod swim;
 mod sync;
 mod timer_queue;

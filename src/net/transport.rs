@@ -259,7 +259,7 @@ async fn answer(
         if let Err(error) = write_response(&mut stream, &response).await {
             return tracing::debug!(%from, %error, "answer not sent");
         }
-        // Only a challenge or an identity is followed by another request.
+        // Only a challenge, an identity or a list of hashes is followed by another request.
         if !response.expects_follow_up {
             return;
         }

@@ -6,7 +6,7 @@ use std::{
     collections::{BTreeSet, VecDeque},
     net::SocketAddr,
     sync::Arc,
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 use super::{
@@ -26,12 +26,12 @@ use super::{
     },
     inter_component_action::{
         Action, ActionQueue, DialPurpose, Dissemination, OutboundRequest, SuspicionReport,
-        SuspicionSource,
+        SuspicionSource, SwimMessage,
     },
     join::{JoinDialResult, JoinState},
     keyring_rpc::KeyringRpc,
     leave,
-    members::{MemberTable, RefreshResult},
+    members::{MemberLiveness, MemberTable, RefreshResult},
     net::{packet_io::Link, request_content::DialContent},
     output::{Dial, Event},
     read_only_context::gossip_context,
@@ -42,9 +42,9 @@ use super::{
     },
     sync::{
         anti_entropy::{AntiEntropy, ScheduledSync, spare_rumour_capacity},
-        merge,
+        buckets, merge,
         partition_recovery::PartitionHealer,
-        relay::{MAX_UNRELAYED_SIZE, RecordRelay},
+        relay::{MAX_UNRELAYED_SIZE, RecordRelay, is_learning_cluster},
         rumours::{Evidence, Rumour},
     },
     timer_queue::{GossipTimers, TimerDelay, TimerEvent},
@@ -56,9 +56,9 @@ use crate::{
     wire::{Kind, MemberKeys},
 };
 
-/// Maximum random delay before this node fetches a member's new metadata over TCP, which it does if the metadata is too
-/// large to gossip. The delay keeps all nodes from contacting that member at once.
-const MAX_FETCH_JITTER: Duration = Duration::from_secs(1);
+/// Number of members heard from up to which this node counts as having just joined.
+const MAX_CONTACTS_AT_JOIN: usize = 3;
+
 /// Error message for a request that is not sent because this node has stopped gossiping.
 const NOT_RUNNING_ERROR: &str =
     "this agent is leaving, or has stopped because of a duplicate node id";
@@ -127,7 +127,8 @@ impl GossipComponents {
 
     /// Sets the timer for an anti-entropy sync.
     pub(super) fn schedule_sync(&mut self, sync: ScheduledSync, now: Instant) {
-        let delay = TimerDelay::WideJitter(sync.after);
+        let after = sync.after * self.timers.slowdown(now);
+        let delay = TimerDelay::WideJitter(after.min(self.timing.compare_period));
         self.timers
             .schedule_after(now, delay, TimerEvent::Sync(sync.schedule_id));
     }
@@ -507,10 +508,13 @@ impl GossipComponents {
             // `checked` tells the receiver that this node checks whom it dials, so it does not decline the state as
             // misaddressed.
             DialContent::State => {
-                let state = self.state_to_send(queued.to).encode().checked();
+                let state = self.state_to_send(queued.to, queued.purpose).checked();
                 cbor::write(&Request::Exchange(state))
             }
-            DialContent::Digest => cbor::write(&Request::SyncDigest(self.members.digest())),
+            DialContent::Digest => {
+                let buckets = buckets::encode_digests(&self.members).map(Into::into);
+                cbor::write(&Request::SyncDigest(self.members.digest(), buckets))
+            }
             DialContent::Payload(payload) => payload,
             // A retry already holds its encoded request, and keeps the default connect timeout.
             DialContent::Retry(retries) => return Some(self.link.open_retry(&queued, retries)),
@@ -569,8 +573,8 @@ impl GossipComponents {
             return;
         }
 
-        // In a large cluster, a new record may be relayed to a few chosen members (see `sync::relay`). It is then not
-        // gossiped as well.
+        // In a large cluster, a new record may be relayed to a few chosen members (see `sync::relay`). It is then
+        // gossiped as well only if delivery is unreliable, because the neighbours count on the relay either way.
         let mut out = Vec::new();
         if let Rumour::Metadata(owner, record) = &rumour
             && self.wants_record(owner.id, record.stamp())
@@ -636,7 +640,7 @@ impl GossipComponents {
     }
 
     /// Handles the notice that `owner` has metadata that is too large to gossip. Adds the owner as a member, and
-    /// schedules a fetch of the metadata if it is new.
+    /// schedules a retry of the fetch, which `process_packet` starts.
     fn handle_announcement(
         &mut self,
         owner: &Peer,
@@ -654,10 +658,7 @@ impl GossipComponents {
         out.extend(self.add_if_new(owner));
 
         if self.wants_record(owner.id, proof.stamp()) {
-            out.push(Action::ScheduleAfter(
-                TimerDelay::UpTo(MAX_FETCH_JITTER),
-                TimerEvent::Exchange(owner.addr()),
-            ));
+            self.anti_entropy.on_announced_record(&self.timing, out);
         }
     }
 
@@ -674,7 +675,11 @@ impl GossipComponents {
         let me = self.swim.identity();
         if peer.id == me.id {
             let is_current_run = peer.epoch() == me.epoch();
-            return if is_current_run {
+            // The engine answers each copy of a suspicion with a gossip round, even if it has already refuted it.
+            let is_refuted = update.status == SwimStatus::Suspect
+                && update.incarnation < self.swim.incarnation();
+            let is_too_costly = is_refuted && self.timers.slowdown(now) > 1;
+            return if is_current_run && !is_too_costly {
                 UpdateDisposition::Keep
             } else {
                 UpdateDisposition::Drop
@@ -710,13 +715,20 @@ impl GossipComponents {
 
         match rumour {
             Rumour::Metadata(owner, record) => is_news(owner.id, record.stamp()),
-            Rumour::Announced(owner, generation) => is_news(owner.id, generation.stamp()),
-            Rumour::Left(_) | Rumour::Healed { .. } => has_room,
+            Rumour::Announced(owner, generation) => {
+                is_news(owner.id, generation.stamp())
+                    && !self.members.awaits_record(owner.id, generation.stamp())
+            }
+            Rumour::Left(_) => has_room,
+            // Only the side that has yet to rejoin needs this.
+            Rumour::Healed { there, .. } => {
+                has_room && self.members.liveness(there) == MemberLiveness::Failed
+            }
             Rumour::Accused(accusation) => {
                 let known = self.members.active_state(&accusation.accused);
                 let is_refuted =
                     known.is_some_and(|known| known.incarnation > accusation.incarnation);
-                backlog.items < detector::MAX_QUEUED_ACCUSATIONS
+                detector::has_room_for_accusation(backlog)
                     && !is_refuted
                     && !self.detector.is_redundant(accusation)
             }
@@ -725,21 +737,25 @@ impl GossipComponents {
         }
     }
 
-    /// Returns true if a new record is relayed instead of gossiped. That applies to a new member, and to a minor change
-    /// of an active one. A known member's restart and a change in a server's health are gossiped, because the quorum
-    /// depends on them.
+    /// Returns true if a new record is relayed instead of gossiped. That applies to a new or restarted member, and to a
+    /// minor change of an active one. A voter's restart and a change in a server's health are gossiped, because the
+    /// quorum depends on them.
     pub(super) fn should_relay(&self, owner: &Peer, record: &Record) -> bool {
-        // Relaying is less redundant than gossip. It needs no sign of packet loss or mass failure, and a record that fits
-        // in a datagram. A small cluster uses it only for a new observer, on which no quorum depends.
+        // Relaying is less redundant than gossip, so a small cluster uses it only for a new observer, on which no quorum
+        // depends.
         let is_newcomer = !self.members.contains(&owner.id);
         let is_new_observer = is_newcomer && record.metadata().role == Role::Observer;
         let can_relay = (self.swim.size() > MAX_UNRELAYED_SIZE || is_new_observer)
-            && self.detector.is_delivery_reliable()
+            && self.detector.sweeps().is_enabled()
             && record.bytes().len() <= MAX_RUMOUR;
         if !can_relay {
             return false;
         }
 
+        let known = self.members.peer(&owner.id);
+        if known.is_some_and(|known| known.epoch() < owner.epoch()) {
+            return !self.members.is_voter(&owner.id);
+        }
         is_newcomer || self.is_minor_change(owner, record.metadata())
     }
 
@@ -765,18 +781,35 @@ impl GossipComponents {
         !has_health_changed && !has_established_server_changed_tags
     }
 
-    /// Queues a member's record to be relayed. A new member is first added without gossiping it.
+    /// Queues a member's record to be relayed. A new member is first added. Both are gossiped only if there are signs
+    /// of packet loss or of a mass failure.
     fn relay(&mut self, member: MemberState, out: &mut Vec<Action>, now: Instant) {
         let id = member.peer.id;
+        let mut dissemination = Dissemination::LocalOnly;
+        if !self.detector.is_delivery_reliable() && spare_rumour_capacity(self.swim.backlog()) > 0 {
+            dissemination = Dissemination::Gossiped;
+            self.broadcast_metadata(member.peer);
+        }
+
         let is_newcomer = self.add_if_new(&member.peer).is_some();
         if is_newcomer && self.members.has_room_for(&id) {
-            self.swim.apply(member, Dissemination::LocalOnly);
+            self.swim.apply(member, dissemination);
             // The member table must have the new entry, because the relay drops the records of nodes that are not
             // members.
             self.drain_foca(now);
         }
 
         let context = gossip_context!(self, now);
+        let has_joined_here = is_newcomer && self.members.heard(&id).is_some();
+        if has_joined_here && is_learning_cluster(&id, &context) {
+            let delay = TimerDelay::Exactly(self.timing.gossip_period);
+            out.push(Action::ScheduleAfter(
+                delay,
+                TimerEvent::RelayFirstRecord(id),
+            ));
+            return;
+        }
+
         self.anti_entropy
             .relay()
             .push(id, is_newcomer, &context, out);
@@ -854,12 +887,34 @@ impl GossipComponents {
             self.actions.push_front([Action::SyncSoon]);
         }
 
+        if before.founding.cluster_id.is_none() && metadata.founding.cluster_id.is_some() {
+            self.send_record_to_seed();
+        }
+
         // The pacer returns a time if the change is minor and closely follows the last announcement.
         match self.anti_entropy.pacer().delay(&before, &metadata, now) {
             Some(due) => self.timers.schedule(due, TimerEvent::Announce),
             None => self.broadcast_metadata(self.swim.me()),
         }
         Ok(())
+    }
+
+    /// Sends this node's record to the members that it has heard from, if it has only just joined a large cluster. Its seed
+    /// is waiting to relay the record, and the others do not accept its datagrams yet.
+    fn send_record_to_seed(&mut self) {
+        let me = self.swim.me();
+        let has_just_joined = self.members.contacts().count() <= MAX_CONTACTS_AT_JOIN;
+
+        if has_just_joined
+            && self.swim.size() > MAX_UNRELAYED_SIZE
+            && let Some(record) = self.members.record(&me.id)
+        {
+            let item = Rumour::Metadata(me, Arc::clone(record)).encode();
+            for contact in self.members.contacts() {
+                self.actions
+                    .defer([Action::Send(contact.peer, SwimMessage::item(item.clone()))]);
+            }
+        }
     }
 
     /// Gossips this node's record if a change to it is waiting.
@@ -908,7 +963,9 @@ impl GossipComponents {
 
     /// Returns the state that opens an exchange with `to`, with no more metadata records than the peer will verify.
     /// Encoding and encrypting all of them would block the event loop in a very large cluster.
-    fn state_to_send(&self, to: SocketAddr) -> SharedState {
+    ///
+    /// A member has most records already. In a large cluster, it is only sent the list, and a sync follows.
+    fn state_to_send(&self, to: SocketAddr, purpose: DialPurpose) -> EncodedState {
         let state = self.shared_state();
 
         // Of the members that have had this address, the one that started last is most likely to answer.
@@ -919,13 +976,25 @@ impl GossipComponents {
             .filter(|peer| peer.addr() == to)
             .max_by_key(Peer::epoch)
             .unwrap_or(state.sender);
-        state.limit_for(recipient.id)
+
+        let is_member = recipient.id != state.sender.id;
+        if purpose == DialPurpose::Exchange && is_member && self.members.len() > MAX_UNRELAYED_SIZE
+        {
+            state.list_for(recipient.id).encode().list_only()
+        } else {
+            state.limit_for(recipient.id).encode()
+        }
     }
 
-    /// Returns the member entries, metadata and leave messages of the nodes in `ids`, to be sent to a peer. Each node
+    /// Returns the member entries, metadata and leave messages of the given nodes, to be sent to a peer. Each node
     /// is looked up instead of scanning the whole table, because a node that joins a large cluster makes about a
-    /// hundred such requests.
-    pub(super) fn state_of(&self, ids: &BTreeSet<NodeId>) -> SharedState {
+    /// hundred such requests. The peer has the records of the nodes in `statuses`.
+    pub(super) fn state_of(
+        &self,
+        entries: &BTreeSet<NodeId>,
+        statuses: &BTreeSet<NodeId>,
+    ) -> SharedState {
+        let ids = entries | statuses;
         let me = self.swim.me().id;
         // This node gets no member entry. The state names it as the sender.
         let members = ids
@@ -933,17 +1002,15 @@ impl GossipComponents {
             .filter(|id| **id != me)
             .filter_map(|id| self.members.member_state(id))
             .collect();
-        let records = ids
-            .iter()
+        let records = entries
+            .difference(statuses)
             .filter_map(|id| self.members.record(id).cloned())
             .collect();
-        let left = self
-            .members
-            .left()
-            .filter(|leave| ids.contains(&leave.peer().id))
+        let left = ids
+            .iter()
+            .filter_map(|id| self.members.leave_of(id))
             .copied()
             .collect();
-
         self.build_state(members, records, left)
     }
 

@@ -60,7 +60,7 @@ use super::{
     output::DialError,
     read_only_context::GossipContext,
     swim::{
-        foca_adapter::OutgoingMessage,
+        foca_adapter::{Backlog, OutgoingMessage},
         member::{MemberState, SwimStatus},
         message::{MessageType, SwimHeader},
         timer::SwimTimer,
@@ -76,10 +76,27 @@ const MIN_SILENT_HELPERS: u32 = 2;
 /// Number of open probes and suspicions at which a sweep pauses, and other nodes' declarations are left to it. Each
 /// suspicion sends packets until it ends.
 const MAX_PENDING: usize = 96;
+const MAX_PENDING_WHEN_STARVED: usize = 1;
 /// Maximum number of lasting suspicions that are repeated to one member. They fit in a datagram, even with IPv6.
 const MAX_REPEATED_SUSPICIONS: usize = 16;
 /// Length of the rumour queue at which accusations are no longer gossiped. Confirmations are also sent directly.
-pub(super) const MAX_QUEUED_ACCUSATIONS: usize = 64;
+const MAX_QUEUED_ACCUSATIONS: usize = 64;
+
+/// Number of queued status updates at which the same applies. Accusations take four times the space of the suspicion,
+/// and would crowd out the verdicts in a mass failure.
+const MAX_UPDATES_BESIDE_ACCUSATIONS: usize = 3;
+
+fn max_pending(context: &GossipContext<'_>) -> usize {
+    if context.is_starved() {
+        MAX_PENDING_WHEN_STARVED
+    } else {
+        MAX_PENDING
+    }
+}
+
+pub(super) fn has_room_for_accusation(backlog: Backlog) -> bool {
+    backlog.items < MAX_QUEUED_ACCUSATIONS && backlog.updates < MAX_UPDATES_BESIDE_ACCUSATIONS
+}
 
 /// The failure detector's state: open suspicions, and the probe history of each member.
 #[derive(Debug, Default)]
@@ -205,7 +222,7 @@ impl Detector {
             evidence,
         };
 
-        let has_room = context.swim.backlog().items < MAX_QUEUED_ACCUSATIONS;
+        let has_room = has_room_for_accusation(context.swim.backlog());
         if has_room && !self.is_redundant(&accusation) {
             out.push(Action::Broadcast(Rumour::Accused(accusation)));
         }
@@ -259,13 +276,14 @@ impl Detector {
     fn deadline(&self, suspicion: &Suspicion, context: &GossipContext<'_>) -> Instant {
         let accused = &suspicion.accused;
         let flap_factor = self.flapping.timeout_factor(accused.id, context.now);
+        let factor = flap_factor.max(context.slowdown);
         let link_delay = self.link_delay(&accused.id, context.members);
-        let confirmed = (context.timing.suspicion + link_delay * 2) * flap_factor;
+        let confirmed = (context.timing.suspicion + link_delay * 2) * factor;
 
         // A connection timeout shortens the wait only if it is good evidence that the host is down. It is not if the
-        // member was recently declared failed by mistake, which a `flap_factor` above 1 indicates.
+        // member was recently declared failed by mistake, or if this node is starved.
         let is_conclusive =
-            flap_factor == 1 && self.is_connect_timeout_conclusive(accused, context.members);
+            factor == 1 && self.is_connect_timeout_conclusive(accused, context.members);
         let unreachable = if is_conclusive {
             context.timing.unreached
         } else {
@@ -297,7 +315,8 @@ impl Detector {
             return;
         };
 
-        let next_notification = suspicion.last_notified + context.timing.notify_interval();
+        let next_notification =
+            suspicion.last_notified + context.timing.notify_interval() * context.slowdown;
         let at = self.deadline(suspicion, context).min(next_notification);
         out.push(Action::ScheduleAt(
             at.max(context.now),
@@ -411,7 +430,9 @@ impl Detector {
         }
 
         // The earlier notification may have been lost, or dropped by a flooded host.
-        if suspicion.last_notified + context.timing.notify_interval() <= context.now {
+        if suspicion.last_notified + context.timing.notify_interval() * context.slowdown
+            <= context.now
+        {
             suspicion.last_notified = context.now;
             out.push(notify_suspect(&suspicion.accused, suspicion.incarnation));
         }
@@ -508,6 +529,11 @@ impl Detector {
         let is_refuted = known.incarnation > incarnation;
         if is_refuted {
             out.push(Action::Send(asker, SwimMessage::update(known)));
+            return;
+        }
+
+        // A starved node would read the answer too late, and confirm a false suspicion.
+        if context.is_starved() {
             return;
         }
 
@@ -751,7 +777,7 @@ impl Detector {
             suspicion.record_lost_request();
             return;
         }
-        if !is_suspect && !context.is_settling {
+        if !is_suspect && !context.is_settling && !context.is_starved() {
             out.push(Action::Suspect(SuspicionReport {
                 accused: known.peer,
                 incarnation: declared_incarnation,
@@ -766,7 +792,7 @@ impl Detector {
         let heard = context.members.heard(&accused.id);
         let was_just_heard =
             heard.is_some_and(|heard| context.now < heard.at + context.timing.suspicion);
-        if !was_just_heard && self.pending() < MAX_PENDING {
+        if !was_just_heard && self.pending() < max_pending(context) {
             self.extra_probes.forget_if_expired(&accused.id);
             self.extra_probes
                 .start(known.peer, ProbePurpose::CheckDeclaration, context, out);
@@ -948,6 +974,10 @@ impl Detector {
         rng: &mut StdRng,
         out: &mut Vec<Action>,
     ) {
+        // The ack is probably just late, and a retry costs ten times as much as the probe.
+        if context.is_starved() && !self.probes.has_just_failed() {
+            return;
+        }
         self.probes.retry(context, rng, out);
     }
 
@@ -963,7 +993,9 @@ impl Detector {
         let one_way_target = self.one_way.check_probe(&mut self.probes, context);
         let is_one_way = one_way_target.is_some();
 
+        let was_retried = !context.is_starved() || self.probes.has_just_failed();
         if !is_one_way
+            && was_retried
             && let Some((accused, incarnation)) = self.probes.unresponsive_target(context)
         {
             out.push(Action::Suspect(SuspicionReport {
@@ -1052,7 +1084,7 @@ impl Detector {
         out: &mut Vec<Action>,
     ) {
         // Open probes and suspicions limit the round, except for the voters, which are probed regardless.
-        let room = MAX_PENDING.saturating_sub(self.pending());
+        let room = max_pending(context).saturating_sub(self.pending());
         let is_pending =
             |id: &NodeId| self.extra_probes.contains(id) || self.open_suspicions.contains_key(id);
         // `None` means that the sweep has ended, so no further round is scheduled.

@@ -146,6 +146,7 @@ impl ClusterFixture {
             swim: &self.swim,
             members: &self.members,
             is_settling: self.is_settling,
+            slowdown: 1,
             sweep_began: None,
         }
     }

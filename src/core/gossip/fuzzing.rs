@@ -104,7 +104,7 @@ pub(crate) fn metadata(data: &[u8]) {
 pub(crate) fn frame(data: &[u8]) {
     if let Ok(request) = cbor::read::<Request>(data) {
         assert_round_trip(&request);
-        if let Request::Exchange(state) | Request::SyncEntries(state, _) = request {
+        if let Request::Exchange(state) | Request::SyncEntries(state, ..) = request {
             assert_state_round_trip(state);
         }
     }
@@ -503,7 +503,7 @@ impl GossipUnderTest {
     fn request(&self, u: &mut Unstructured<'_>) -> Result<Vec<u8>> {
         Ok(match u.int_in_range(0..=6)? {
             0 => cbor::write(&Request::Exchange(state(u)?.encode())),
-            1 => cbor::write(&Request::SyncDigest(u.arbitrary()?)),
+            1 => cbor::write(&Request::SyncDigest(u.arbitrary()?, Some(raw(u)?.into()))),
             2 => {
                 let from = peer(u)?.id;
                 let message = raw(u)?;
@@ -512,7 +512,11 @@ impl GossipUnderTest {
                 cbor::write(&Request::Bootstrap(seal, message.into()))
             }
             3 => cbor::write(&Request::Swim(message(u, *self.gossip.me())?.into())),
-            4 => cbor::write(&Request::SyncEntries(state(u)?.encode(), raw(u)?.into())),
+            4 => cbor::write(&Request::SyncEntries(
+                state(u)?.encode(),
+                raw(u)?.into(),
+                Some(raw(u)?.into()),
+            )),
             5 => cbor::write(&Request::Challenge(challenge(u)?)),
             _ => raw(u)?,
         })
@@ -534,7 +538,7 @@ impl GossipUnderTest {
                 cbor::write(&Reply::Swim(EmbeddedDatagrams(answers)))
             }
             5 => raw(u)?,
-            6 => cbor::write(&Reply::Differ(raw(u)?.into(), None)),
+            6 => cbor::write(&Reply::Differ(raw(u)?.into(), None, u.arbitrary()?)),
             7 => {
                 let challenge = challenge(u)?;
                 let identity = peer(u)?;
@@ -635,7 +639,7 @@ impl GossipUnderTest {
             .record(addr(200), stamp, own_metadata())
             .expect("the metadata is within the size limit");
         let new_peer = record.life().peer();
-        let request = cbor::write(&Request::SyncDigest(0));
+        let request = cbor::write(&Request::SyncDigest(0, None));
         let request = wire::seal(&cluster(), Kind::Request, &request);
         let reply = self
             .gossip

@@ -1,7 +1,7 @@
 //! Input handling: the `handle_*` methods turn datagrams, requests, replies and timers into actions for the dispatch
 //! loop.
 
-use std::{collections::BTreeSet, net::SocketAddr, time::Instant};
+use std::{net::SocketAddr, time::Instant};
 
 use bytes::Bytes;
 use rand::seq::IteratorRandom as _;
@@ -27,7 +27,7 @@ use super::{
     net::{
         dial_queue::QueuedDial,
         packet_io::Datagram,
-        request_content::Recipient,
+        request_content::{DialContent, Recipient},
         tcp_results::{DIAL_DROPPED_ERROR, FinishedDial, InboundRequest},
     },
     output::{DialError, Event, ExchangeId},
@@ -41,7 +41,10 @@ use super::{
     },
     sync::{
         anti_entropy::{self, SyncStep, spare_rumour_capacity},
-        relay::{MAX_RELAYED_PER_MERGE, MAX_UNRELAYED_SIZE},
+        buckets::Buckets,
+        difference::SyncDifference,
+        healing_pacer::HealingCause,
+        relay::{MAX_RELAYED_PER_MERGE, MAX_UNRELAYED_SIZE, is_learning_cluster},
         rumours::{Evidence, Rumour},
     },
     timer_queue::{Lateness, TimerDelay, TimerEvent},
@@ -55,6 +58,9 @@ use crate::{
 /// Maximum size of a bootstrap protocol message in bytes. The largest messages consist mostly of recorded operator
 /// commands, such as `forget`: up to 1,024 commands of 250 bytes each.
 const MAX_BOOTSTRAP_MESSAGE: usize = 1 << 20;
+
+/// Number of running syncs at which an announced record is left to the next one, instead of being fetched at once.
+const MAX_SYNCS: usize = 3;
 
 impl Gossip {
     /// Processes one received datagram.
@@ -180,7 +186,7 @@ impl Gossip {
         }
 
         // The signed records in the message are stored first, because one of them may prove the sender.
-        self.parts.process_records(packet, now);
+        let announced = self.parts.process_records(packet, now);
         if !self.parts.members.is_proven(&sender) {
             // The sender's signed record for this generation is missing. Request it, and ignore the sender's messages
             // until it arrives. The sender knows this node's id, so `record_caller` lets it take part in that exchange.
@@ -203,7 +209,7 @@ impl Gossip {
         // A peer that considers this node failed may be on the other side of a healed partition. A state exchange
         // decides which side rejoins, and also corrects this node if it alone was out of date.
         if packet.header.message == MessageType::DeclaredDown {
-            self.run_actions([Action::exchange(sender.addr())], now);
+            self.exchange_after_rejection(sender.addr(), now);
             return;
         }
         // A sender that an operator has removed is only told that it is down, which makes it rejoin.
@@ -216,12 +222,41 @@ impl Gossip {
         self.apply_packet(packet, transport, now);
         self.parts.dispatch(now);
 
+        // A node fetches a large record before it gossips the announcement, so the sender normally has it.
+        if !announced.is_empty() && self.parts.link.syncs() < MAX_SYNCS {
+            self.send_entries(
+                (sender.addr(), Some(sender.id)),
+                &SyncDifference::wanting(announced),
+                now,
+            );
+        }
+
         // A rumour is gossiped for about half a second, so a node that was away for long enough to be suspected may have
         // missed some. The bearer of the suspicion was on the other side.
         let has_refuted = self.parts.swim.incarnation() > incarnation;
         if has_refuted {
-            self.run_actions([Action::sync(sender.addr())], now);
+            // A sync that was dialled during the outage blocks another with the same peer, and may yet time out.
+            let is_blocked = self
+                .parts
+                .link
+                .is_pending(sender.addr(), DialPurpose::SyncDigest);
+            let sync = if is_blocked {
+                Action::SyncSoon
+            } else {
+                Action::sync(sender.addr())
+            };
+            self.run_actions([sync], now);
         }
+    }
+
+    fn exchange_after_rejection(&mut self, to: SocketAddr, now: Instant) {
+        let context = gossip_context!(self.parts, now);
+        let exchange = self
+            .parts
+            .partition
+            .exchange(to, HealingCause::Rejection, &context);
+
+        self.run_actions(exchange, now);
     }
 
     /// Schedules a request for the signed records of generations that the peer at `addr` has mentioned.
@@ -372,17 +407,22 @@ impl Gossip {
         };
 
         match request {
-            // The reply is `Same` if the digests match, and otherwise lists the hash of each of this node's entries.
-            Request::SyncDigest(digest) => {
+            // The reply is `Same` if the digests match, and otherwise lists the hashes of this node's entries.
+            Request::SyncDigest(digest, buckets) => {
                 let context = gossip_context!(self.parts, now);
-                Some(
-                    self.parts
-                        .anti_entropy
-                        .answer_digest(from, digest, &context),
-                )
+                let buckets = buckets.map(Vec::from).unwrap_or_default();
+                let reply = self
+                    .parts
+                    .anti_entropy
+                    .answer_digest(from, digest, &buckets, &context);
+                if matches!(reply, Reply::Differ(..)) {
+                    self.parts.link.expect_follow_up();
+                }
+                Some(reply)
             }
-            Request::SyncEntries(state, wanted) => {
-                self.answer_sync_entries(from, state, &wanted, now)
+            Request::SyncEntries(state, wanted, statuses) => {
+                let statuses = statuses.map(Vec::from).unwrap_or_default();
+                self.answer_sync_entries(from, state, &wanted, &statuses, now)
             }
             Request::Exchange(state) => self.answer_exchange(from, state, origin, now),
             // A validly signed message is passed on as an event and acknowledged. Any other gets no reply.
@@ -411,7 +451,8 @@ impl Gossip {
         }
     }
 
-    /// Answers a request that offers member entries and asks for those with the encoded hashes `wanted`.
+    /// Answers a request that offers member entries and asks for those with the encoded hashes `wanted`. The peer
+    /// has the records of those that are also in `statuses`.
     ///
     /// Returns `None` if the offered state cannot be decoded, and declines the request if it was meant for a previous
     /// holder of this node's address.
@@ -420,6 +461,7 @@ impl Gossip {
         from: SocketAddr,
         state: EncodedState,
         wanted: &[u8],
+        statuses: &[u8],
         now: Instant,
     ) -> Option<Reply> {
         let Some(offered) = self.decode_request_state(state, now).ok()? else {
@@ -431,7 +473,8 @@ impl Gossip {
             .validate_by_connection(from, offered.sender.addr());
 
         let wanted = tcp_messages::get_hashes(wanted);
-        let entries = self.exchange_entries(offered, &wanted, now);
+        let statuses = tcp_messages::get_hashes(statuses);
+        let entries = self.exchange_entries(offered, &wanted, &statuses, now);
         Some(Reply::State(entries.encode()))
     }
 
@@ -454,6 +497,7 @@ impl Gossip {
             return Some(Reply::State(identity.encode()));
         }
 
+        let is_list_only = state.is_list_only();
         let Some(state) = self.decode_request_state(state, now).ok()? else {
             return Some(Reply::Declined);
         };
@@ -469,7 +513,13 @@ impl Gossip {
         self.parts.merge_state(state, Dissemination::Gossiped, now);
 
         // The reply is sent even if the merge ignored the state. `MemberQuery` reads member lists that way.
-        let own_state = self.parts.state_for(previous_record, now);
+        let mut own_state = self.parts.state_for(previous_record, now);
+        if is_list_only {
+            // A partial state makes the peer follow up with a sync.
+            own_state.is_partial = true;
+            return Some(Reply::State(own_state.list_for(sender.id).encode()));
+        }
+
         // `limit_for` keeps only as many metadata records as the peer verifies per frame.
         Some(Reply::State(own_state.limit_for(sender.id).encode()))
     }
@@ -531,21 +581,23 @@ impl Gossip {
     /// Handles the second step of an anti-entropy sync: merges the member entries that the peer has sent, and returns
     /// those that it asked for.
     ///
-    /// If this node has the peer marked as failed or departed, it merges nothing and returns its full state instead. A
-    /// network partition has then just healed, and the peer needs the full state to decide which side must rejoin.
+    /// If this node has the peer marked as failed or departed, it merges nothing and returns its member list instead. A
+    /// network partition has then just healed, and the peer needs the whole list to decide which side must rejoin.
     fn exchange_entries(
         &mut self,
         offered: SharedState,
         wanted: &[EntryHash],
+        statuses: &[EntryHash],
         now: Instant,
     ) -> SharedState {
         if self.parts.members.liveness(&offered.sender).is_down() {
-            return self.parts.shared_state();
+            return self.parts.shared_state().list_for(offered.sender.id);
         }
 
         // Look up the hashes first, because merging may change them.
         let requested_ids = anti_entropy::find_requested(wanted, &self.parts.members);
-        let requested = self.parts.state_of(&requested_ids);
+        let status_ids = anti_entropy::find_requested(statuses, &self.parts.members);
+        let requested = self.parts.state_of(&requested_ids, &status_ids);
 
         self.parts
             .merge_state(offered, Dissemination::Gossiped, now);
@@ -694,7 +746,7 @@ impl Gossip {
                 return self.parts.handle_identity(dial, *held, &response, now);
             }
         };
-        self.process_reply((dial.to, dial.purpose), expected, &response, now)?;
+        self.process_reply(&dial, expected, &response, now)?;
         Ok(IdentityOutcome::Finished)
     }
 
@@ -705,11 +757,12 @@ impl Gossip {
     /// from any other node is merged only if that node is known or has been introduced (see `join::introduction`).
     fn process_reply(
         &mut self,
-        (to, purpose): (SocketAddr, DialPurpose),
+        dial: &QueuedDial,
         expected: Option<NodeId>,
         opened: &OpenedPacket<'_>,
         now: Instant,
     ) -> Result<(), String> {
+        let QueuedDial { to, purpose, .. } = *dial;
         if opened.kind != Kind::Reply {
             return Err(WireError::Foreign.to_string());
         }
@@ -735,18 +788,20 @@ impl Gossip {
             }
             // The digests differ, so the sync goes on with an exchange of the differing entries. Releases up to 0.4.0
             // do not name the `sender`.
-            Reply::Differ(their_hashes, sender) => {
+            Reply::Differ(their_hashes, sender, buckets) => {
                 if let Some(id) = sender {
                     self.require_introduction(to, id, now)?;
                 }
 
                 let their_hashes = tcp_messages::get_hashes(&their_hashes);
                 let me = self.parts.swim.me().id;
-                let difference = anti_entropy::difference(&their_hashes, &self.parts.members, me);
-                // One request asks for one batch of the missing entries. `first_batch` saves the rest for later
-                // requests.
-                let wanted = self.parts.anti_entropy.first_batch(to, difference.wanted);
-                self.send_entries((to, sender), &difference.lacking, wanted, now);
+                let difference = SyncDifference::find(
+                    &their_hashes,
+                    Buckets::decode(buckets),
+                    &self.parts.members,
+                    me,
+                );
+                self.resolve_difference(dial, sender, difference, now);
                 Ok(())
             }
             Reply::State(state) => {
@@ -795,7 +850,7 @@ impl Gossip {
         if is_isolated {
             // This node hears from nobody, so its peers have probably restarted and no longer know it. A state exchange
             // introduces it again.
-            self.run_actions([Action::exchange(to)], now);
+            self.exchange_after_rejection(to, now);
             return;
         }
 
@@ -882,7 +937,9 @@ impl Gossip {
         }
         match next_step {
             Some(SyncStep::Fetch(wanted)) => {
-                self.send_entries((to, Some(sender_id)), &BTreeSet::new(), wanted, now)
+                let difference = SyncDifference::wanting(wanted);
+                self.send_entries((to, Some(sender_id)), &difference, now);
+                self.sync_soon_after(&difference, now);
             }
             Some(SyncStep::CompareAgain) if is_selective && !has_changed => {}
             // Use the advertised address, because a new connection to `to` might reach another node.
@@ -897,6 +954,35 @@ impl Gossip {
         Ok(())
     }
 
+    /// Starts the second step of a sync, on the connection of the first if the `recipient` has named itself.
+    fn resolve_difference(
+        &mut self,
+        dial: &QueuedDial,
+        recipient: Option<NodeId>,
+        mut difference: SyncDifference,
+        now: Instant,
+    ) {
+        // One request asks for one batch of the missing entries. `first_batch` saves the rest for later requests.
+        difference.wanted = self
+            .parts
+            .anti_entropy
+            .first_batch(dial.to, difference.wanted);
+
+        if let Some(id) = recipient {
+            let next = QueuedDial {
+                purpose: DialPurpose::SyncEntries,
+                ..*dial
+            };
+            let content = DialContent::encode(&self.entries_request(&difference));
+            self.parts
+                .link
+                .continue_request(next, content, Recipient::Identified(id));
+        } else {
+            self.send_entries((dial.to, None), &difference, now);
+        }
+        self.sync_soon_after(&difference, now);
+    }
+
     /// Sends a peer the entries that it lacks, and requests those that this node lacks.
     ///
     /// `recipient` is the node that has just named itself at `to`. If it is `None`, an identity query may have to come
@@ -904,34 +990,55 @@ impl Gossip {
     fn send_entries(
         &mut self,
         (to, recipient): (SocketAddr, Option<NodeId>),
-        lacking: &BTreeSet<NodeId>,
-        wanted: Vec<EntryHash>,
+        difference: &SyncDifference,
         now: Instant,
     ) {
+        let dial = Action::Dial {
+            to,
+            request: OutboundRequest::Entries(self.entries_request(difference), recipient),
+            purpose: DialPurpose::SyncEntries,
+        };
+        self.run_actions([dial], now);
+    }
+
+    fn entries_request(&self, difference: &SyncDifference) -> Request {
+        let offered = self
+            .parts
+            .state_of(&difference.lacking, &difference.lacking_statuses);
+
+        // Earlier releases read only the first list, and send every entry with its record.
+        let statuses = &difference.wanted_statuses;
+        let wanted = tcp_messages::put_hashes(difference.wanted.iter().chain(statuses).copied());
+        let statuses =
+            (!statuses.is_empty()).then(|| tcp_messages::put_hashes(statuses.iter().copied()));
+
+        // `checked` tells the peer that this node checks whom it dials, so the state is not declined as misaddressed.
+        Request::SyncEntries(offered.encode().checked(), wanted, statuses)
+    }
+
+    /// Brings the next sync forward if `difference` suggests that more is missing.
+    fn sync_soon_after(&mut self, difference: &SyncDifference, now: Instant) {
         // If each side lacks the same small number of entries, those are probably two versions of the same members'
         // entries, whose changes are still being spread. One more is a join that is being relayed. A large cluster nearly
         // always has some, so they do not bring the next sync forward.
         let relayed_joins = usize::from(self.parts.detector.is_delivery_reliable());
-        let are_changes_in_flight = self.parts.swim.size() > MAX_UNRELAYED_SIZE
-            && lacking.len().abs_diff(wanted.len()) <= relayed_joins
-            && wanted.len() <= MAX_RELAYED_PER_MERGE;
+        let is_large = self.parts.swim.size() > MAX_UNRELAYED_SIZE;
+        let are_changes_in_flight = is_large
+            && difference.only_ours.abs_diff(difference.only_theirs) <= relayed_joins
+            && difference.only_theirs <= MAX_RELAYED_PER_MERGE;
+
+        // Nor do statuses, while they are being gossiped.
+        let has_only_statuses = difference.lacking.is_empty() && difference.wanted.is_empty();
+        let are_statuses_in_flight =
+            is_large && has_only_statuses && self.parts.swim.backlog().updates > 0;
+
         // Nor does a difference that may lie in the departed members alone, unless the reply brings news.
         let members = &self.parts.members;
-        let may_last = members.is_selective() && !lacking.iter().any(|id| members.is_active(id));
+        let mut offered = difference.lacking.union(&difference.lacking_statuses);
+        let may_last = members.is_selective() && !offered.any(|id| members.is_active(id));
 
-        // `checked` tells the peer that this node checks whom it dials, so the state is not declined as misaddressed.
-        let offered = self.parts.state_of(lacking).encode().checked();
-        let wanted = tcp_messages::put_hashes(wanted.into_iter());
-        let dial = Action::Dial {
-            to,
-            request: OutboundRequest::Entries(Request::SyncEntries(offered, wanted), recipient),
-            purpose: DialPurpose::SyncEntries,
-        };
-
-        if are_changes_in_flight || may_last {
-            self.run_actions([dial], now);
-        } else {
-            self.run_actions([dial, Action::SyncSoon], now);
+        if !are_changes_in_flight && !are_statuses_in_flight && !may_last {
+            self.run_actions([Action::SyncSoon], now);
         }
     }
 
@@ -951,6 +1058,13 @@ impl Gossip {
                 // Refutations may have been missed during the pause, so every suspicion timeout starts again.
                 self.parts.detector.record_pause(now);
             }
+        }
+
+        self.parts
+            .timers
+            .track_starvation(self.parts.swim.size(), now);
+        if self.parts.timers.slowdown(now) > 1 {
+            self.parts.detector.record_slow();
         }
 
         while let Some(event) = self.parts.timers.pop_due(now) {
@@ -1005,6 +1119,19 @@ impl Gossip {
                 .anti_entropy
                 .relay()
                 .run_round(&context, rng, &mut out),
+            TimerEvent::CheckRelay => parts
+                .anti_entropy
+                .relay()
+                .check_series(&context, rng, &mut out),
+            TimerEvent::RelayFirstRecord(id) => {
+                if is_learning_cluster(&id, &context) {
+                    let is_new_member = true;
+                    parts
+                        .anti_entropy
+                        .relay()
+                        .push(id, is_new_member, &context, &mut out);
+                }
+            }
             TimerEvent::Announce => parts.announce_waiting_change(now),
             // The timer frees its place among the scheduled rounds. Once there are other members, the rounds stop.
             TimerEvent::JoinRound => {
@@ -1063,12 +1190,14 @@ impl Gossip {
                     .choose_fetch_peer(&context, rng, &mut out);
                 // Fetch the missing records by a sync, unless one is already running. A retry is scheduled either way.
                 if let Some(to) = chosen
-                    && !parts.link.is_syncing()
+                    && parts.link.syncs() == 0
                 {
                     out.insert(0, Action::sync(to));
                 }
             }
-            TimerEvent::Exchange(to) => out.push(Action::exchange(to)),
+            TimerEvent::Exchange(to) => {
+                out.extend(parts.partition.exchange(to, HealingCause::Report, &context))
+            }
         }
 
         self.parts.actions.push_front(out);

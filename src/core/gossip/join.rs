@@ -30,6 +30,7 @@ use super::{
     inter_component_action::{Action, DialPurpose, OutboundRequest},
     output::{Event, JoinId},
     read_only_context::GossipContext,
+    sync::relay::MAX_UNRELAYED_SIZE,
     timer_queue::{TimerDelay, TimerEvent},
 };
 use crate::{
@@ -494,16 +495,17 @@ impl JoinState {
         let mut failed = context.members.failed_addrs(context.me().id);
         failed.truncate(MAX_FAILED_AMONG_SEEDS);
 
+        // The first seeds and the first timer each start a round. One that is under way has a timer for its next batch.
+        let is_dialling = self.round.is_some() && self.outstanding > 0;
         let is_new_round = self.try_begin_round(failed.into_iter(), rng);
         if is_new_round {
-            // An observer dials one seed first, because one member list is enough; later batches double in size. A
-            // server dials `TARGET_SEEDS` at once, to meet the other servers and any rival cluster.
-            if needs_one_seed(context)
-                && let Some(round) = &mut self.round
-            {
-                round.batch_size = 1;
+            // One seed comes first, because one copy of the table is enough. Later batches double in size.
+            if let Some(round) = &mut self.round {
+                round.batch_size = if is_dialling { TARGET_SEEDS } else { 1 };
             }
-            self.dial_next_batch(context, out);
+            if !is_dialling {
+                self.dial_next_batch(context, out);
+            }
         }
 
         let may_schedule = self.try_reserve_round();
@@ -603,7 +605,7 @@ impl JoinState {
             && round.reached > 0
             && needs_one_seed(context)
         {
-            // An observer that has reached one seed has its member list. Another seed that is a member would only send
+            // A node that has reached one seed has its member list. Another seed that is a member would only send
             // the same list again, so it counts as reached without a dial.
             let member_addrs: BTreeSet<_> =
                 context.members.active().map(|peer| peer.addr()).collect();
@@ -761,12 +763,13 @@ impl JoinState {
     }
 }
 
-/// Returns true for an observer, which tries one seed first. A server must meet the others, and any rival cluster, at once.
+/// Returns true for an observer, and in a large cluster. In a small one, a server meets the others directly.
 fn needs_one_seed(context: &GossipContext<'_>) -> bool {
-    context
-        .members
-        .record(&context.me().id)
-        .is_some_and(|own| own.metadata().role == Role::Observer)
+    context.size() > MAX_UNRELAYED_SIZE
+        || context
+            .members
+            .record(&context.me().id)
+            .is_some_and(|own| own.metadata().role == Role::Observer)
 }
 
 /// The result of one dial in a join round.

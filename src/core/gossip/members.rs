@@ -15,6 +15,10 @@ use std::{
 };
 
 use litemap::LiteMap;
+use rand::{
+    rngs::StdRng,
+    seq::{IndexedRandom as _, IteratorRandom as _},
+};
 
 pub(super) use self::{
     datacenter_key::DatacenterKey,
@@ -49,6 +53,9 @@ use crate::{
 /// Number of nodes that are not members but whose metadata and leave messages are kept anyway, even in the smallest
 /// cluster. Both can arrive before the node itself is known as a member.
 const MIN_NON_MEMBERS: usize = 64;
+
+/// Number of random entries that are tried for each wanted member, before the whole table is scanned.
+const DRAWS_PER_SAMPLE: usize = 8;
 
 /// Everything that this node knows about the members. foca decides who is a member; this table is synchronised with it
 /// after each call into foca.
@@ -144,7 +151,7 @@ impl MemberTable {
         own: MemberStatus,
         now: Instant,
     ) -> RefreshResult {
-        let seen = self.observe(|_| true, swim, own, now);
+        let seen = self.observe(|_| true, usize::MAX, swim, own, now);
         let mut refreshed = self.upsert(&seen);
 
         // Every observed member now has an entry, so any further entries belong to members that foca has removed.
@@ -174,7 +181,7 @@ impl MemberTable {
                 ids.binary_search(id).is_ok()
             }
         };
-        let seen = self.observe(is_selected, swim, own, now);
+        let seen = self.observe(is_selected, ids.len(), swim, own, now);
         let mut refreshed = self.upsert(&seen);
 
         // An id that foca did not report has been removed there, or was never a member. Few entries are removed at a
@@ -194,10 +201,11 @@ impl MemberTable {
 
     /// Reads from the SWIM library (foca) the current state of each member for which `selects` returns true. foca also
     /// lists this node's own earlier identities, which are skipped. This node's current entry is added with the status
-    /// `own`.
+    /// `own`. The search ends after `limit` members.
     fn observe(
         &self,
         selects: impl Fn(&NodeId) -> bool,
+        limit: usize,
         swim: &FocaAdapter,
         own: MemberStatus,
         now: Instant,
@@ -206,6 +214,7 @@ impl MemberTable {
         let mut seen: Vec<_> = swim
             .states()
             .filter(|member| selects(&member.peer.id) && member.peer.id != me.id)
+            .take(limit)
             .map(|member| self.snapshot_of(&member, now))
             .collect();
 
@@ -440,9 +449,19 @@ impl MemberTable {
             .is_some_and(|left| left.peer().generation() >= peer.generation())
     }
 
-    /// Returns the latest leave message from each node.
+    /// Returns the latest leave message from each node that has not returned since.
     pub(super) fn left(&self) -> impl Iterator<Item = &LeaveMessage> {
-        self.left.values()
+        self.left.keys().filter_map(|id| self.leave_of(id))
+    }
+
+    /// Returns a node's latest leave message, unless it has returned since.
+    pub(super) fn leave_of(&self, id: &NodeId) -> Option<&LeaveMessage> {
+        let leave = self.left.get(id)?;
+        let has_returned = self
+            .peer(id)
+            .is_some_and(|current| current.is_later_than(leave.peer()));
+
+        (!has_returned).then_some(leave)
     }
 
     /// Returns true if the node itself has signed the start time and address in `peer`, so that another node cannot
@@ -468,6 +487,30 @@ impl MemberTable {
         if is_newer_than_record && is_newer_than_proof {
             self.proofs.insert(owner, proof);
         }
+    }
+
+    /// Returns true if this version of a record, or a later one, has been announced and has not arrived yet.
+    pub(super) fn awaits_record(&self, owner: NodeId, stamp: Stamp) -> bool {
+        self.proofs
+            .get(&owner)
+            .is_some_and(|proof| proof.stamp() >= stamp)
+    }
+
+    /// Returns the active members whose latest record has only been announced.
+    pub(super) fn with_announced_record(&self) -> impl Iterator<Item = Peer> {
+        let owners = self.proofs.keys().filter(|id| self.is_active(id));
+        owners.filter_map(|id| self.peer(id))
+    }
+
+    /// Returns the active members of which no record is stored.
+    pub(super) fn without_record(&self) -> impl Iterator<Item = Peer> {
+        // Both tables are in id order.
+        let mut owners = self.records.keys().peekable();
+
+        self.active().filter(move |peer| {
+            while owners.next_if(|owner| **owner < peer.id).is_some() {}
+            owners.peek() != Some(&&peer.id)
+        })
     }
 
     /// Records that an operator has removed this generation (start or rejoin) of a node, and all earlier ones, with
@@ -611,6 +654,15 @@ impl MemberTable {
         })
     }
 
+    /// Returns the number of members, including this node and the departed ones.
+    pub(super) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    pub(super) fn is_voter(&self, id: &NodeId) -> bool {
+        self.retention.is_voter(id)
+    }
+
     /// Returns true if the member limit has been reached.
     pub(super) fn is_full(&self) -> bool {
         self.room() == 0
@@ -649,6 +701,50 @@ impl MemberTable {
     /// Returns the members that are alive or suspect, including this node, in id order.
     pub(super) fn active(&self) -> impl Iterator<Item = Peer> {
         self.active_with_datacenters().map(|(peer, _)| peer)
+    }
+
+    /// Returns the other active members in id order, from the successor of `me` round to its predecessor.
+    pub(super) fn ring_after(&self, me: NodeId) -> impl DoubleEndedIterator<Item = Peer> {
+        let entries = self.entries.as_slice();
+        let (lower, higher) = entries.split_at(entries.partition_point(|(id, _)| *id < me));
+
+        higher
+            .iter()
+            .chain(lower)
+            .filter(move |(id, entry)| *id != me && entry.status.is_active())
+            .map(|(id, entry)| entry.slot.with_id(*id))
+    }
+
+    /// Returns up to `count` random active members that are `eligible`, which may include this node.
+    pub(super) fn sample_active(
+        &self,
+        count: usize,
+        eligible: impl Fn(&Peer) -> bool,
+        rng: &mut StdRng,
+    ) -> Vec<Peer> {
+        let draws = self
+            .entries
+            .as_slice()
+            .sample(rng, count * DRAWS_PER_SAMPLE);
+        let drawn: Vec<_> = draws
+            .filter(|(_, entry)| entry.status.is_active())
+            .map(|(id, entry)| entry.slot.with_id(*id))
+            .filter(&eligible)
+            .take(count)
+            .collect();
+
+        if drawn.len() == count {
+            return drawn;
+        }
+        self.active().filter(eligible).sample(rng, count)
+    }
+
+    pub(super) fn suspects(&self) -> impl Iterator<Item = Peer> {
+        let suspects = self
+            .entries
+            .iter()
+            .filter(|(_, entry)| entry.status == MemberStatus::Suspect);
+        suspects.map(|(id, entry)| entry.slot.with_id(*id))
     }
 
     /// Returns the same members as [`Self::active`], each with its datacenter.

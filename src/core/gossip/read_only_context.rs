@@ -23,6 +23,8 @@ pub(super) struct GossipContext<'a> {
     pub(super) is_settling: bool,
     /// The start of the current sweep, which looks for the survivors of a mass failure.
     pub(super) sweep_began: Option<Instant>,
+    /// The factor by which this node slows down because it lacks CPU time; normally 1. See `starvation`.
+    pub(super) slowdown: u32,
 }
 
 impl GossipContext<'_> {
@@ -41,15 +43,29 @@ impl GossipContext<'_> {
         self.size() - 1
     }
 
+    pub(super) fn is_starved(&self) -> bool {
+        self.slowdown > 1
+    }
+
     /// Returns true if a member has been heard from recently, and during the current sweep.
     pub(super) fn is_survivor(&self, id: &NodeId) -> bool {
-        let Some(sweep_began) = self.sweep_began else {
-            return false;
-        };
-        let Some(heard) = self.members.heard(id) else {
-            return false;
-        };
-        heard.at > sweep_began && self.now <= heard.at + self.timing.isolation_timeout()
+        self.members
+            .heard(id)
+            .is_some_and(|heard| self.shows_survival(heard.at))
+    }
+
+    /// Returns the active members that are survivors.
+    pub(super) fn survivors(&self) -> impl Iterator<Item = Peer> {
+        self.members
+            .contacts()
+            .filter(|heard| self.shows_survival(heard.at))
+            .filter_map(|heard| self.members.active_state(&heard.peer))
+            .map(|known| known.peer)
+    }
+
+    fn shows_survival(&self, heard_at: Instant) -> bool {
+        self.sweep_began.is_some_and(|began| heard_at > began)
+            && self.now <= heard_at + self.timing.isolation_timeout()
     }
 
     /// Returns the time since this node last heard from any peer, if that is long enough for the node to consider
@@ -73,6 +89,7 @@ macro_rules! gossip_context {
             members: &$parts.members,
             is_settling: $parts.partition.is_settling($now),
             sweep_began: $parts.detector.sweeps().began(),
+            slowdown: $parts.timers.slowdown($now),
         }
     };
 }

@@ -6,6 +6,9 @@
 
 pub(crate) mod announcement_pacer;
 pub(crate) mod anti_entropy;
+pub(crate) mod buckets;
+pub(crate) mod difference;
+pub(crate) mod healing_pacer;
 mod lasting_differences;
 pub(crate) mod merge;
 pub(crate) mod partition_recovery;

@@ -8,7 +8,7 @@ use std::{
 
 use rand::{RngExt as _, rngs::StdRng};
 
-use super::{identity::peer::Peer, swim::timer::SwimTimer};
+use super::{identity::peer::Peer, starvation::Starvation, swim::timer::SwimTimer};
 use crate::node::NodeId;
 
 /// A timer event.
@@ -26,7 +26,7 @@ pub(super) enum TimerEvent {
     Sync(SyncScheduleId),
     /// Asks a member for missing metadata records.
     FetchRecords,
-    /// Starts a full state exchange with this address.
+    /// Starts an exchange with a failed member that is reported to be reachable, if it is still failed.
     Exchange(SocketAddr),
     /// Checks whether the suspicion of this member has timed out.
     ReviewSuspicion(NodeId),
@@ -51,6 +51,10 @@ pub(super) enum TimerEvent {
     Sweep,
     /// Relays the waiting records.
     Relay,
+    /// Compares digests once a series of relayed records has ended.
+    CheckRelay,
+    /// Relays the record of a server that has joined, unless it has been replaced meanwhile.
+    RelayFirstRecord(NodeId),
     /// Announces this node's record, if a change to it is waiting.
     Announce,
     /// Sends a nack to a peer whose indirect probe got no response from its target.
@@ -77,6 +81,18 @@ pub(super) enum TimerEvent {
 pub(super) struct SyncScheduleId(pub(super) u32);
 
 impl TimerEvent {
+    /// Returns true for the timers that pace traffic, or wait for another member's answer.
+    fn slows_when_starved(&self) -> bool {
+        matches!(
+            self,
+            Self::Swim(SwimTimer::Gossip { .. })
+                | Self::Sweep
+                | Self::ExtraProbe { .. }
+                | Self::ConfirmTimeout(_)
+                | Self::FetchRecords
+        )
+    }
+
     /// Breaks ties between timers with exactly the same deadline, lowest first. Other timers run in the order of their
     /// deadlines, even when late. The SWIM engine requires that a probe's ack timeout runs before the next probe.
     fn priority(&self) -> u8 {
@@ -95,6 +111,8 @@ impl TimerEvent {
             | Self::ExtraProbe { .. }
             | Self::Sweep
             | Self::Relay
+            | Self::RelayFirstRecord(_)
+            | Self::CheckRelay
             | Self::Announce
             | Self::Nack { .. }
             | Self::RefreshDegraded(_)
@@ -128,6 +146,7 @@ pub(super) struct GossipTimers {
     rng: StdRng,
     /// Number of process pauses detected since startup.
     stalls: u64,
+    starvation: Starvation,
     /// Time of the most recent poll for due timers.
     last_poll: Instant,
 }
@@ -150,6 +169,7 @@ impl GossipTimers {
             queue: TimerEventQueue::default(),
             rng,
             stalls: 0,
+            starvation: Starvation::new(now),
             last_poll: now,
         }
     }
@@ -171,7 +191,10 @@ impl GossipTimers {
 
     /// Schedules `tick` after `wait`.
     pub(super) fn schedule_after(&mut self, now: Instant, wait: TimerDelay, tick: TimerEvent) {
-        let wait = self.apply_jitter(wait);
+        let mut wait = self.apply_jitter(wait);
+        if tick.slows_when_starved() {
+            wait *= self.slowdown(now);
+        }
         self.queue.schedule(now + wait, tick);
     }
 
@@ -250,6 +273,7 @@ impl GossipTimers {
         let late = self
             .next()
             .map_or(Duration::ZERO, |due| now.saturating_duration_since(due));
+
         if late > stall {
             self.stalls += 1;
             Lateness::Paused(late)
@@ -258,6 +282,19 @@ impl GossipTimers {
         } else {
             Lateness::OnTime
         }
+    }
+
+    /// Counts the lateness of the next timer towards starvation, in a cluster of this many `members`.
+    pub(super) fn track_starvation(&mut self, members: usize, now: Instant) {
+        if let Some(due) = self.next() {
+            self.starvation
+                .record_delay(now.saturating_duration_since(due), members, now);
+        }
+    }
+
+    /// Returns the factor by which this node slows down because it lacks CPU time.
+    pub(super) fn slowdown(&self, now: Instant) -> u32 {
+        self.starvation.slowdown(now)
     }
 
     /// Returns the number of scheduled timers.

@@ -269,12 +269,14 @@ impl ExtraProbes {
         match probe.stage {
             Stage::Sent => {
                 probe.stage = Stage::Retried;
-                out.push(Action::Dial {
-                    to: target.addr(),
-                    request: OutboundRequest::Swim(target, ping(number)),
-                    purpose: DialPurpose::Ping(target),
-                });
-                request_indirect_probes(target, number, context, rng, out);
+                if !context.is_starved() {
+                    out.push(Action::Dial {
+                        to: target.addr(),
+                        request: OutboundRequest::Swim(target, ping(number)),
+                        purpose: DialPurpose::Ping(target),
+                    });
+                    request_indirect_probes(target, number, context, rng, out);
+                }
 
                 // Both kinds of retry take two round trips.
                 let healthy_timeout = (round_trip * 2).max(context.timing.probe_period);
@@ -295,7 +297,7 @@ impl ExtraProbes {
                 let report = self.suspicion_of(&target, Evidence::Silent, context)?;
                 // A sweep probes many members, so it raises no suspicion while this node may be the one that receives
                 // nothing.
-                if !is_sweep || !may_be_deaf(context) {
+                if !is_sweep || !(may_be_deaf(context) || context.is_starved()) {
                     out.push(Action::Suspect(report));
                 }
 

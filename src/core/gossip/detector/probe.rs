@@ -457,6 +457,11 @@ impl Probes {
         self.loss_countdown > 0
     }
 
+    /// Returns true if the previous probe has failed.
+    pub(super) fn has_just_failed(&self) -> bool {
+        self.consecutive_failures > 0
+    }
+
     /// Returns true if packet loss can explain the failure of the last probe.
     pub(super) fn is_failure_ordinary(&self) -> bool {
         self.sees_loss() && self.consecutive_failures == 1

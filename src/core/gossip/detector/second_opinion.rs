@@ -4,6 +4,13 @@ use rand::{rngs::StdRng, seq::IteratorRandom as _};
 
 use crate::gossip::{identity::peer::Peer, read_only_context::GossipContext};
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Group {
+    Local,
+    Elsewhere,
+    NearTarget,
+}
+
 /// Returns up to `count` random members other than `target`. During a sweep (fast probing in a mass failure), the
 /// survivors that it has heard from come first; for a remote target, only within each group.
 ///
@@ -19,29 +26,19 @@ pub(super) fn choose_members(
     let own_datacenter = context.members.own_datacenter();
     // A node without a datacenter treats every member as local.
     if !own_datacenter.is_named() {
-        let others = context.swim.members().filter(|peer| *peer != target);
-        return sample(others.copied(), count, context, rng);
+        return sample(|peer| peer.id != target.id, count, context, rng);
     }
 
-    let me = context.me().id;
     let target_datacenter = context.members.remote_datacenter(&target.id);
-    let mut local = Vec::new();
-    let mut elsewhere = Vec::new();
-    let mut near_target = Vec::new();
-    for (peer, datacenter) in context.members.active_with_datacenters() {
-        if peer.id == me || peer.id == target.id {
-            continue;
-        }
-        if !datacenter.is_remote_from(own_datacenter) {
-            local.push(peer);
-        } else if Some(datacenter) == target_datacenter {
-            near_target.push(peer);
-        } else {
-            elsewhere.push(peer);
-        }
-    }
-    let groups =
-        [local, elsewhere, near_target].map(|group| sample(group.into_iter(), count, context, rng));
+    let group_of = |peer: &Peer| match context.members.remote_datacenter(&peer.id) {
+        None => Group::Local,
+        datacenter if datacenter == target_datacenter => Group::NearTarget,
+        Some(_) => Group::Elsewhere,
+    };
+    let groups = [Group::Local, Group::Elsewhere, Group::NearTarget].map(|group| {
+        let is_in_group = |peer: &Peer| peer.id != target.id && group_of(peer) == group;
+        sample(is_in_group, count, context, rng)
+    });
 
     let is_target_local = target_datacenter.is_none();
     let mut chosen = if is_target_local {
@@ -69,22 +66,20 @@ fn interleave(groups: &[Vec<Peer>], turns: usize) -> Vec<Peer> {
     members
 }
 
-/// Returns up to `count` of `members` at random. During a sweep, the known survivors are preferred.
+/// Returns up to `count` other members at random that are `eligible`. During a sweep, the known survivors are preferred.
 fn sample(
-    members: impl Iterator<Item = Peer>,
+    eligible: impl Fn(&Peer) -> bool,
     count: usize,
     context: &GossipContext<'_>,
     rng: &mut StdRng,
 ) -> Vec<Peer> {
-    if context.sweep_began.is_none() {
-        return members.sample(rng, count);
-    }
+    let me = context.me().id;
+    let mut chosen = context.survivors().filter(&eligible).sample(rng, count);
 
-    let (survivors, others): (Vec<_>, Vec<_>) =
-        members.partition(|peer| context.is_survivor(&peer.id));
-    let mut chosen = survivors.into_iter().sample(rng, count);
-    if chosen.len() < count {
-        chosen.extend(others.into_iter().sample(rng, count - chosen.len()));
-    }
+    let is_candidate = |peer: &Peer| peer.id != me && eligible(peer) && !chosen.contains(peer);
+    let others = context
+        .members
+        .sample_active(count - chosen.len(), is_candidate, rng);
+    chosen.extend(others);
     chosen
 }

@@ -101,18 +101,9 @@ pub(super) fn notify_members(
     context: &GossipContext<'_>,
     out: &mut Vec<Action>,
 ) {
-    let me = context.me().id;
-    let others = || {
-        context
-            .members
-            .active()
-            .filter(|other| other.id != state.peer.id)
-    };
-    let higher_ids = others().filter(|other| other.id > me);
-    let lower_ids = others().filter(|other| other.id < me);
-
-    let (mut remote, mut local): (Vec<_>, Vec<_>) = higher_ids
-        .chain(lower_ids)
+    let others = context.members.ring_after(context.me().id);
+    let (mut remote, mut local): (Vec<_>, Vec<_>) = others
+        .filter(|other| other.id != state.peer.id)
         .partition(|other| context.members.remote_datacenter(&other.id).is_some());
     local.truncate(MAX_NOTIFIED);
     remote.truncate(MAX_NOTIFIED_REMOTE);

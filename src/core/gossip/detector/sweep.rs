@@ -33,6 +33,10 @@ const MAX_VOTERS: usize = 16;
 /// Minimum number of probe periods between two checks of the voters, whom every survivor probes.
 const VOTER_CHECK_PERIODS: u32 = 6;
 
+/// The largest cluster in which the voters are probed at once, and the probe periods that a larger one waits.
+const MAX_PROMPTLY_CHECKING: usize = 64;
+const VOTER_CHECK_DELAY: u32 = 3;
+
 /// The sweep in progress, if any, and what is needed to start one.
 #[derive(Debug, Default)]
 pub(in crate::gossip) struct Sweeps {
@@ -115,7 +119,7 @@ impl Sweeps {
         self.is_disabled = true;
     }
 
-    pub(super) fn is_enabled(&self) -> bool {
+    pub(in crate::gossip) fn is_enabled(&self) -> bool {
         !self.is_disabled
     }
 
@@ -239,9 +243,16 @@ impl Sweeps {
                 && !context.is_survivor(&peer.id)
                 && !is_pending(&peer.id)
         };
+        // Whoever suspects a member has already asked others to probe it. If every node did so too, the probes of a lost
+        // zone would grow with the square of its size.
+        let is_unexamined = |peer: &Peer| {
+            matches!(context.members.liveness(peer), MemberLiveness::Alive { .. })
+                && needs_probe(peer)
+        };
+
         // Start another pass over the members if the last one is finished and failures have paid for more probes.
         if sweep.queue.is_empty() && sweep.budget > 0 {
-            let members = context.members.active().filter(needs_probe).collect();
+            let members = context.members.active().filter(is_unexamined).collect();
             sweep.begin_pass(members, context, rng);
         }
 
@@ -251,7 +262,7 @@ impl Sweeps {
             let Some(peer) = sweep.pop_candidate(context) else {
                 break;
             };
-            if needs_probe(&peer) {
+            if is_unexamined(&peer) {
                 targets.push(peer);
                 sweep.budget -= 1;
                 room -= 1;
@@ -262,7 +273,7 @@ impl Sweeps {
         // long ago. This node has probably missed the news of their failure, and has no timeout of its own for them.
         let overdue = context
             .members
-            .active()
+            .suspects()
             .filter(|peer| is_long_suspected(peer, context) && needs_probe(peer));
         targets.extend(overdue.take(room));
 
@@ -349,6 +360,13 @@ impl Sweep {
     fn due_voters(&mut self, voters: &[NodeId], context: &GossipContext<'_>) -> Vec<Peer> {
         let now = context.now;
         let period = context.timing.probe_period;
+
+        // If all members are short of CPU time, their probes would make the voters fail. That takes a moment to show.
+        let is_early =
+            context.size() > MAX_PROMPTLY_CHECKING && now < self.began + period * VOTER_CHECK_DELAY;
+        if is_early || context.is_starved() {
+            return Vec::new();
+        }
 
         if let Some(last_check) = self.voters_checked {
             let is_too_soon = now < last_check + period * VOTER_CHECK_PERIODS;

@@ -1,5 +1,5 @@
-//! Requests and replies sent over TCP, including the membership state. The full state is exchanged on joining and when
-//! a partition heals; part of it is exchanged when an anti-entropy sync finds a difference.
+//! Requests and replies sent over TCP, including the membership state. The full state is exchanged on joining, the
+//! member list when a partition heals, and single entries when an anti-entropy sync finds a difference.
 
 mod metadata_records;
 
@@ -37,8 +37,9 @@ pub(crate) enum Request {
     #[n(0)]
     Exchange(#[n(0)] EncodedState),
     /// The digest of the sender's state. If the receiver's digest differs, it replies with the hashes of its entries.
+    /// A large table adds the digests of its buckets (see `sync::buckets`).
     #[n(1)]
-    SyncDigest(#[n(0)] u64),
+    SyncDigest(#[n(0)] u64, #[n(1)] Option<ByteVec>),
     /// A bootstrap message, signed by the sender for this receiver. Any answer is sent as a separate request.
     #[n(2)]
     Bootstrap(#[n(0)] SignatureWithKey, #[n(1)] ByteVec),
@@ -46,9 +47,13 @@ pub(crate) enum Request {
     #[n(3)]
     Swim(#[n(0)] ByteVec),
     /// The second step of an anti-entropy sync. Holds the member entries that the receiver lacks, and the hashes of the
-    /// entries that the sender wants in return.
+    /// entries that the sender wants in return. The last field repeats the hashes of those whose records it has.
     #[n(4)]
-    SyncEntries(#[n(0)] EncodedState, #[n(1)] ByteVec),
+    SyncEntries(
+        #[n(0)] EncodedState,
+        #[n(1)] ByteVec,
+        #[n(2)] Option<ByteVec>,
+    ),
     /// A request to list or change the receiver's gossip encryption keys.
     #[n(5)]
     Keys(#[n(0)] KeyRequest),
@@ -83,8 +88,9 @@ pub(crate) enum Reply {
     Swim(#[n(0)] EmbeddedDatagrams),
     /// The two nodes' membership digests differ. Holds the hash of each of the responder's member entries, so that the
     /// requester can tell which ones differ, and the responder's id, which releases up to 0.4.0 omit.
+    /// If only some buckets are listed, the last field has one bit for each.
     #[n(5)]
-    Differ(#[n(0)] ByteVec, #[n(1)] Option<NodeId>),
+    Differ(#[n(0)] ByteVec, #[n(1)] Option<NodeId>, #[n(2)] Option<u64>),
     /// The state of the responder's keyring.
     #[n(6)]
     Keys(#[n(0)] KeyReply),
@@ -180,6 +186,9 @@ pub(crate) struct EncodedState {
     /// In a request, the encoded [`StateIntent`].
     #[n(7)]
     is_identity_query: Option<bool>,
+    /// True in an exchange if the reply, like the request, needs only the records of the two nodes.
+    #[n(8)]
+    is_list_only: Option<bool>,
 }
 
 /// Why a request carries a state.
@@ -214,6 +223,18 @@ impl EncodedState {
             is_identity_query: Some(false),
             ..self
         }
+    }
+
+    /// Asks for a reply without the records of third nodes.
+    pub(crate) fn list_only(self) -> Self {
+        Self {
+            is_list_only: Some(true),
+            ..self
+        }
+    }
+
+    pub(crate) fn is_list_only(&self) -> bool {
+        self.is_list_only == Some(true)
     }
 
     pub(crate) fn intent(&self) -> StateIntent {
@@ -324,6 +345,15 @@ impl SharedState {
         is_plausible(self.sender.epoch()).then_some(self)
     }
 
+    /// Drops all records but those of the sender and the recipient, `reader`. The member list alone decides how a
+    /// partition heals, and has an eighth of the size.
+    pub(crate) fn list_for(mut self, reader: NodeId) -> Self {
+        let kept = [self.sender.id, reader];
+
+        self.records.retain(|record| kept.contains(&record.owner()));
+        self
+    }
+
     /// Cuts the metadata records down to the number whose signatures the recipient, `reader`, verifies per frame. The
     /// sender's and the recipient's own records are always kept, and live members come before departed ones. The
     /// choice also depends on the recipient's id, so that different recipients get different records.
@@ -390,6 +420,7 @@ impl SharedState {
             records: LazyRecords::Decoded(self.records.clone()),
             is_partial: self.is_partial.then_some(true),
             is_identity_query: None,
+            is_list_only: None,
         }
     }
 

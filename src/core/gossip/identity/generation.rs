@@ -16,7 +16,7 @@ use super::{
     },
     duplicates::{DuplicateChange, EpochConflict},
     peer::Peer,
-    signed_record::{GenerationProof, Record},
+    signed_record::{GenerationProof, Record, Stamp},
 };
 use crate::{
     gossip::{
@@ -24,7 +24,7 @@ use crate::{
         encoding::{
             cbor,
             packet::SwimPacket,
-            tcp_messages::{Reply, Request, SharedState},
+            tcp_messages::{EntryHash, Reply, Request, SharedState, entry_hash},
         },
         inter_component_action::{Action, DialPurpose, Dissemination, SwimMessage},
         net::request_content::DialContent,
@@ -483,7 +483,14 @@ impl GossipComponents {
     /// Processes the signed metadata records in a SWIM message. This must happen before the message's membership
     /// updates, because an update is accepted only if this node already has that member's signature over its start time
     /// and address.
-    pub(crate) fn process_records(&mut self, packet: &SwimPacket<'_>, now: Instant) {
+    ///
+    /// Returns the hashes of the entries whose new records the message only announces.
+    pub(crate) fn process_records(
+        &mut self,
+        packet: &SwimPacket<'_>,
+        now: Instant,
+    ) -> Vec<EntryHash> {
+        let mut announced = Vec::new();
         let sender = packet.header.src;
         for item in packet.items() {
             // Items other than metadata are left to the SWIM engine.
@@ -492,10 +499,14 @@ impl GossipComponents {
             };
 
             // Only a new record is worth verifying.
-            if self.wants_record(owner.id, stamp)
+            if self.is_new_item(item, owner.id, stamp)
                 && let Ok(rumour) = rumours::read(item, &sender, self.swim.verifier())
             {
                 self.handle_rumour(rumour, now);
+                if self.members.awaits_record(owner.id, stamp) {
+                    let is_active = true;
+                    announced.push(entry_hash(&owner, is_active, Some(stamp)));
+                }
             }
 
             // If the sender has the latest record, that need not be relayed back to it.
@@ -504,6 +515,14 @@ impl GossipComponents {
                 self.anti_entropy.relay().record_sender(owner.id, sender.id);
             }
         }
+        announced
+    }
+
+    /// Returns true if an item has a record that this node lacks, or announces one for the first time.
+    fn is_new_item(&self, item: &[u8], owner: NodeId, stamp: Stamp) -> bool {
+        let is_repeated =
+            rumours::is_announcement(item) && self.members.awaits_record(owner, stamp);
+        self.wants_record(owner, stamp) && !is_repeated
     }
 
     /// Returns true if a piggybacked item is another member's metadata that would change nothing here. Most metadata
@@ -511,7 +530,7 @@ impl GossipComponents {
     pub(crate) fn is_known_record(&self, item: &[u8]) -> bool {
         rumours::peek_proof(item).is_some_and(|(owner, stamp)| {
             owner.id != self.swim.me().id
-                && !self.wants_record(owner.id, stamp)
+                && !self.is_new_item(item, owner.id, stamp)
                 && self.add_if_new(&owner).is_none()
         })
     }
@@ -535,7 +554,7 @@ impl GossipComponents {
                 continue;
             };
             // Relaying sends a record to a few chosen members instead of gossiping it. `should_relay` allows that only
-            // without signs of loss, and only for a new member or a minor change.
+            // for a new or restarted member, or a minor change.
             if owner.status == SwimStatus::Alive && self.should_relay(&owner.peer, record) {
                 relayed.push(owner);
             }

@@ -233,6 +233,11 @@ impl MemberEntries {
         self.table.iter()
     }
 
+    /// Returns all entries in id order, for access by position.
+    pub(super) fn as_slice(&self) -> &[(NodeId, MemberTableEntry)] {
+        self.table.as_slice()
+    }
+
     /// Returns true if the table has an entry for the node.
     pub(super) fn contains(&self, id: &NodeId) -> bool {
         self.table.contains_key(id)

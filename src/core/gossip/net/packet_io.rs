@@ -45,7 +45,7 @@ pub(crate) struct Link {
     /// Outbound requests that are queued or in flight.
     exchanges: BTreeMap<ExchangeId, PendingExchange>,
     next_exchange: u64,
-    /// True if the last request was answered with a challenge or an identity, after which the peer sends another.
+    /// True if the last request was answered with a challenge, an identity or hashes, after which the peer sends another.
     expects_follow_up: bool,
     /// Datagrams to send.
     transmits: VecDeque<Transmit>,
@@ -235,7 +235,7 @@ impl Link {
         InboundRequest::Answered(None)
     }
 
-    /// Records that the current request is answered with this node's identity, so that the real request follows.
+    /// Records that the current request is answered with this node's identity or hashes, so that another follows.
     pub(crate) fn expect_follow_up(&mut self) {
         self.expects_follow_up = true;
     }
@@ -622,15 +622,15 @@ impl Link {
             .any(|exchange| exchange.to == to && exchange.purpose == purpose)
     }
 
-    /// Returns true if an anti-entropy sync with any node is in progress.
-    pub(crate) fn is_syncing(&self) -> bool {
-        let is_sync = |exchange: &PendingExchange| {
+    /// Returns the number of anti-entropy syncs in progress.
+    pub(crate) fn syncs(&self) -> usize {
+        let is_sync = |exchange: &&PendingExchange| {
             matches!(
                 exchange.purpose,
                 DialPurpose::SyncDigest | DialPurpose::SyncEntries
             )
         };
-        self.exchanges.values().any(is_sync)
+        self.exchanges.values().filter(is_sync).count()
     }
 
     /// Counts a packet that had a valid header and cluster name but whose payload was rejected.
@@ -778,10 +778,10 @@ mod tests {
         link.queue_request(
             to,
             DialPurpose::SyncDigest,
-            DialContent::Payload(cbor::write(&Request::SyncDigest(SENT_DIGEST))),
+            DialContent::Payload(cbor::write(&Request::SyncDigest(SENT_DIGEST, None))),
         );
         assert!(link.is_pending(to, DialPurpose::SyncDigest));
-        assert!(link.is_syncing());
+        assert_eq!(link.syncs(), 1);
 
         // A peer that cannot decrypt a request closes the connection.
         let first = poll_dial(&mut link).unwrap();
@@ -799,7 +799,7 @@ mod tests {
         assert_eq!(ended.purpose, DialPurpose::SyncDigest);
         assert_eq!(ended.failure, Some(DialError::Closed));
         assert_eq!(ended.response.unwrap_err(), WRONG_KEY);
-        assert!(!link.is_syncing());
+        assert_eq!(link.syncs(), 0);
         assert!(poll_dial(&mut link).is_none());
     }
 
@@ -821,7 +821,7 @@ mod tests {
 
     /// Starts a request to `to`, and returns its first attempt.
     fn start_sync_request(link: &mut Link, to: SocketAddr) -> Dial {
-        let content = DialContent::Payload(cbor::write(&Request::SyncDigest(SENT_DIGEST)));
+        let content = DialContent::Payload(cbor::write(&Request::SyncDigest(SENT_DIGEST, None)));
         link.queue_request(to, DialPurpose::SyncDigest, content);
         poll_dial(link).unwrap()
     }
@@ -859,7 +859,7 @@ mod tests {
         assert!(
             matches!(
                 opened,
-                InboundRequest::Request(Some(Request::SyncDigest(SENT_DIGEST)), _)
+                InboundRequest::Request(Some(Request::SyncDigest(SENT_DIGEST, None)), _)
             ),
             "{opened:?}"
         );
@@ -877,7 +877,7 @@ mod tests {
         let mut third_receiver = link_with_keys(Some(&[4, 1, 2, 3]));
 
         let attempt = start_sync_request(&mut sender, peer(2).addr());
-        assert!(sender.is_syncing());
+        assert_eq!(sender.syncs(), 1);
         deliver_and_get_challenged(&mut sender, &attempt, &mut first_receiver);
 
         let attempt = poll_dial(&mut sender).expect("a second attempt");
@@ -887,7 +887,7 @@ mod tests {
         deliver_and_get_challenged(&mut sender, &attempt, &mut third_receiver);
 
         assert!(poll_dial(&mut sender).is_none());
-        assert!(!sender.is_syncing());
+        assert_eq!(sender.syncs(), 0);
     }
 
     #[test]

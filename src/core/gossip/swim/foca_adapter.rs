@@ -162,11 +162,8 @@ impl FocaAdapter {
 
         // foca never revives a generation once it is marked failed. A member that the other side lists as down is
         // therefore added as down only if it is not active on either side.
-        down.retain(|failed| {
-            members
-                .iter()
-                .all(|active| active.peer.id != failed.peer.id)
-        });
+        let active: BTreeSet<_> = members.iter().map(|member| member.peer.id).collect();
+        down.retain(|failed| !active.contains(&failed.peer.id));
         members.extend(down);
 
         let (handler, rumours) = RumourHandler::new(self.verifier.clone());

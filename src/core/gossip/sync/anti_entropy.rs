@@ -3,11 +3,14 @@
 
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
-use rand::{rngs::StdRng, seq::IndexedRandom as _};
+use rand::{
+    rngs::StdRng,
+    seq::{IndexedRandom as _, IteratorRandom as _},
+};
 
 use super::{
-    announcement_pacer::AnnouncementPacer, lasting_differences::LastingDifferences,
-    relay::RecordRelay,
+    announcement_pacer::AnnouncementPacer, buckets::Buckets,
+    lasting_differences::LastingDifferences, relay::RecordRelay,
 };
 use crate::{
     gossip::{
@@ -39,6 +42,9 @@ const MIN_FETCH_DELAY: Duration = Duration::from_millis(250);
 /// Maximum delay between requests for missing metadata records, similar to the retry interval of a join whose seeds do
 /// not respond.
 const MAX_FETCH_DELAY: Duration = Duration::from_secs(2);
+/// Number of members that share the retries for an announced record with its owner.
+const OTHER_SOURCES: usize = 3;
+
 /// Factor by which a sync without a difference lengthens the interval, in addition to the doubling.
 const MATCH_BACKOFF: u32 = 8;
 
@@ -129,12 +135,13 @@ impl AntiEntropy {
         &mut self.pacer
     }
 
-    /// Answers a peer's digest: either confirms that the states match or returns the hashes of all local entries. A
+    /// Answers a peer's digest: either confirms that the states match or returns the hashes in the differing buckets. A
     /// lasting difference in the departed members mostly counts as a match.
     pub(crate) fn answer_digest(
         &mut self,
         from: SocketAddr,
         theirs: EntryHash,
+        their_buckets: &[u8],
         context: &GossipContext<'_>,
     ) -> Reply {
         let members = context.members;
@@ -153,8 +160,9 @@ impl AntiEntropy {
             }
         }
 
-        let hashes = tcp_messages::put_hashes(members.hashes().map(|(_, hash)| hash));
-        Reply::Differ(hashes, Some(context.me().id))
+        let buckets = Buckets::differing(their_buckets, members);
+        let hashes = tcp_messages::put_hashes(buckets.hashes(members).map(|(_, hash)| hash));
+        Reply::Differ(hashes, Some(context.me().id), buckets.encode())
     }
 
     /// Returns the next sync to schedule. The interval doubles each time, up to `compare_period`.
@@ -206,6 +214,11 @@ impl AntiEntropy {
         self.schedule_fetch(timing.gossip_period, out);
     }
 
+    /// Schedules a sync, in case the node that has announced a large record does not deliver it.
+    pub(crate) fn on_announced_record(&mut self, timing: &Timing, out: &mut Vec<Action>) {
+        self.schedule_fetch(timing.gossip_period * 3, out);
+    }
+
     /// Records that `sender` mentioned a node whose signed start time and address are missing here, and schedules a
     /// request for them.
     pub(crate) fn on_unproven_generation(
@@ -254,7 +267,7 @@ impl AntiEntropy {
 
     /// Picks a node to ask for the signed metadata records that this node lacks, and schedules a retry. The candidates
     /// are the members whose own record is missing, and the last peer that mentioned a node without a record here.
-    /// Returns `None` if nothing is missing.
+    /// An announced record may come from any member, or from its owner. Returns `None` if nothing is missing.
     pub(crate) fn choose_fetch_peer(
         &mut self,
         context: &GossipContext<'_>,
@@ -263,12 +276,13 @@ impl AntiEntropy {
     ) -> Option<SocketAddr> {
         self.missing.is_scheduled = false;
 
-        let mut candidates: Vec<_> = context
-            .swim
-            .members()
-            .filter(|peer| context.members.record(&peer.id).is_none())
-            .map(Peer::addr)
-            .collect();
+        let members = context.members;
+        let mut candidates: Vec<_> = members.without_record().map(|peer| peer.addr()).collect();
+        if let Some(owner) = members.with_announced_record().choose(rng) {
+            let me = context.me();
+            let others = members.sample_active(OTHER_SOURCES, |peer| *peer != me, rng);
+            candidates.extend(others.iter().chain([&owner]).map(Peer::addr));
+        }
         if let Some(addr) = self.missing.mentioned_by.take() {
             candidates.push(addr);
         }
@@ -302,45 +316,6 @@ pub(crate) fn spare_rumour_capacity(backlog: Backlog) -> usize {
         .min(FULL_BACKLOG.items.saturating_sub(backlog.items))
 }
 
-/// Compares the sorted hashes of a peer's member entries with the local member table, and returns one batch of the
-/// entries that the peer is `lacking`, and the hashes of all that are `wanted` here, to be fetched in batches.
-///
-/// The order of the result depends on this node's id, `me`. If all nodes fetched entries in the same order, they would
-/// all lack the same remainder, and would have to fetch it from the one or two nodes that have it.
-pub(crate) fn difference(
-    theirs: &[EntryHash],
-    members: &MemberTable,
-    me: NodeId,
-) -> SyncDifference {
-    let only_ours = members
-        .hashes()
-        .filter(|(_, hash)| theirs.binary_search(hash).is_err())
-        .map(|(id, _)| id)
-        .collect();
-    let mut only_ours = rotate_to(me, only_ours);
-    // Live members go first, because the peer may not want the departed ones.
-    only_ours.sort_by_key(|id| !members.is_active(id));
-    let lacking = take_batch(&mut only_ours).into_iter().collect();
-
-    let mut ours: Vec<_> = members.hashes().map(|(_, hash)| hash).collect();
-    ours.sort_unstable();
-    let only_theirs = theirs
-        .iter()
-        .copied()
-        .filter(|hash| ours.binary_search(hash).is_err())
-        .collect();
-    let wanted = rotate_to(tcp_messages::start_offset(me), only_theirs);
-
-    SyncDifference { lacking, wanted }
-}
-
-/// Rotates a sorted list so that it starts at `place` and wraps around.
-fn rotate_to<T: Ord>(place: T, mut sorted: Vec<T>) -> Vec<T> {
-    let first = sorted.partition_point(|one| *one < place);
-    sorted.rotate_left(first);
-    sorted
-}
-
 /// Removes and returns as many leading elements as one frame may carry.
 fn take_batch<T>(all: &mut Vec<T>) -> Vec<T> {
     all.drain(..all.len().min(MAX_BATCH_ENTRIES)).collect()
@@ -362,21 +337,12 @@ pub(crate) fn find_requested(wanted: &[EntryHash], members: &MemberTable) -> BTr
         .collect()
 }
 
-/// The difference between this node's state and a peer's.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct SyncDifference {
-    /// Members whose entries the peer lacks, limited to one batch.
-    pub(crate) lacking: BTreeSet<NodeId>,
-    /// Hashes of all entries that this node lacks, in the order in which to request them.
-    pub(crate) wanted: Vec<EntryHash>,
-}
-
 #[cfg(test)]
 mod tests {
     use rand::SeedableRng as _;
 
     use super::*;
-    use crate::gossip::fixture::ClusterFixture;
+    use crate::gossip::{fixture::ClusterFixture, sync::difference::SyncDifference};
 
     /// A record that never arrives must not delay requests for other records.
     #[test]
@@ -445,7 +411,8 @@ mod tests {
         let theirs: Vec<EntryHash> = (0..2_000).map(|number| number * spacing).collect();
         let first_batch_of = |id_byte: u8| {
             let me = [id_byte; NodeId::LEN].try_into().unwrap();
-            let mut wanted = difference(&theirs, view.context().members, me).wanted;
+            let mut wanted =
+                SyncDifference::find(&theirs, Buckets::ALL, view.context().members, me).wanted;
             assert_eq!(wanted.len(), theirs.len(), "this node lacks them all");
             BTreeSet::from_iter(take_batch(&mut wanted))
         };

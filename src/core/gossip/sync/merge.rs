@@ -11,8 +11,8 @@ use crate::gossip::{
     timer_queue::{TimerDelay, TimerEvent},
 };
 
-/// Maximum number of members that this node contacts after receiving one member list, to check on those that it
-/// considers failed but the list shows as alive.
+/// Maximum number of members that this node may contact after receiving one member list, to check on those that it
+/// considers failed but the list shows as alive. The `healing_pacer` lets the first one through.
 const MAX_DIALS_PER_MERGE: usize = 16;
 /// Maximum number of updates applied per merge, because the SWIM engine scans all members for each. Later syncs deliver
 /// the rest.

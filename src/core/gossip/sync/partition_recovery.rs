@@ -6,12 +6,16 @@
 use std::{
     cmp::Reverse,
     collections::BTreeMap,
+    net::SocketAddr,
     time::{Duration, Instant},
 };
 
 use rand::{RngExt as _, rngs::StdRng};
 
-use super::rumours::Rumour;
+use super::{
+    healing_pacer::{HealingCause, HealingPacer},
+    rumours::Rumour,
+};
 use crate::{
     gossip::{
         encoding::tcp_messages::{QuorumConfidence, SharedState, SideStrength},
@@ -50,6 +54,7 @@ pub(crate) struct PartitionHealer {
     declared_while_isolated: bool,
     /// Number of times that this node has restarted its SWIM engine to rejoin the cluster.
     renewals: u64,
+    pacer: HealingPacer,
 }
 
 /// Whether one node (the observer) lists another node as failed, and if so, whether that node has restarted or rejoined
@@ -294,6 +299,22 @@ impl PartitionHealer {
         ));
     }
 
+    /// Starts an exchange with the node at `to`, unless another has just started, or the report is outdated.
+    pub(crate) fn exchange(
+        &mut self,
+        to: SocketAddr,
+        cause: HealingCause,
+        context: &GossipContext<'_>,
+    ) -> Option<Action> {
+        let mut failed = context.members.failed(context.me().id);
+        if cause == HealingCause::Report && !failed.any(|peer| peer.addr() == to) {
+            return None;
+        }
+        self.pacer
+            .try_start(cause, context)
+            .then(|| Action::exchange(to))
+    }
+
     /// Handles a message from an active member. If this node marked members as failed while it was itself cut off, they
     /// are probably alive. It then discards those marks and rejoins under a new identity.
     pub(crate) fn handle_contact(
@@ -369,7 +390,7 @@ fn yield_to_other_side(me: &Peer, theirs: &SharedState, out: &mut Vec<Action>) {
         who: me,
         there: theirs.sender,
     }));
-    out.push(Action::exchange(theirs.sender.addr()));
+    out.push(Action::sync(theirs.sender.addr()));
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@
 
 use std::{collections::VecDeque, time::Instant};
 
-use rand::{rngs::StdRng, seq::IteratorRandom as _};
+use rand::rngs::StdRng;
 
 use super::rumours::Rumour;
 use crate::{
@@ -17,7 +17,7 @@ use crate::{
         read_only_context::GossipContext,
         timer_queue::{TimerDelay, TimerEvent},
     },
-    node::NodeId,
+    node::{NodeId, Role},
     server_version::MinorVersion,
     wire::MAX_PAYLOAD,
 };
@@ -34,6 +34,15 @@ const MAX_PER_DIRECTION: usize = 4;
 const FIRST_RELAYING_VERSION: MinorVersion = MinorVersion { major: 0, minor: 5 };
 /// Maximum number of waiting records, which take about six rounds.
 const MAX_WAITING: usize = 32;
+
+/// Number of waiting records at which changes of known members are left to syncs, which send each record only once.
+const MAX_WAITING_CHANGES: usize = 8;
+/// Number of gossip periods without a new record that end a series.
+const SERIES_GAP: u32 = 15;
+
+/// Number of records in a series from which it is followed by a comparison of digests.
+const MIN_CHECKED_SERIES: usize = 4;
+
 /// The bytes of records in one datagram. The rest is for the header and for address validation.
 const MAX_RECORD_BYTES: usize = MAX_PAYLOAD - 150;
 
@@ -45,6 +54,14 @@ pub(crate) struct RecordRelay {
     next_round: Option<Instant>,
     /// True if a record has been dropped, and a sync requested in its place, since the relay was last idle.
     has_overflowed: bool,
+    series: Option<Series>,
+}
+
+/// Records that have arrived in close succession. While members come and go, the neighbours can miss some.
+#[derive(Debug, Clone, Copy)]
+struct Series {
+    records: usize,
+    ends_at: Instant,
 }
 
 #[derive(Debug)]
@@ -78,9 +95,18 @@ impl RecordRelay {
         context: &GossipContext<'_>,
         out: &mut Vec<Action>,
     ) {
+        self.extend_series(context, out);
+
         // A round reads the latest record from the member table, so one entry per owner is enough.
         self.waiting.retain(|waiting| waiting.owner != owner);
-        if self.waiting.len() < MAX_WAITING {
+        let capacity = if is_newcomer {
+            MAX_WAITING
+        } else if self.has_overflowed {
+            0
+        } else {
+            MAX_WAITING_CHANGES
+        };
+        if self.waiting.len() < capacity {
             self.waiting.push_back(WaitingRecord {
                 owner,
                 is_newcomer,
@@ -105,6 +131,41 @@ impl RecordRelay {
                 TimerDelay::UpTo(gossip_period / 4),
                 TimerEvent::Relay,
             ));
+        }
+    }
+
+    fn extend_series(&mut self, context: &GossipContext<'_>, out: &mut Vec<Action>) {
+        let ends_at = context.now + context.timing.gossip_period * SERIES_GAP;
+        let earlier = self.series.map_or(0, |series| series.records);
+
+        self.series = Some(Series {
+            records: earlier + 1,
+            ends_at,
+        });
+        if earlier == 0 {
+            out.push(Action::ScheduleAt(ends_at, TimerEvent::CheckRelay));
+        }
+    }
+
+    /// Ends the series if no further record has arrived. After a long one, syncs with a random member.
+    pub(crate) fn check_series(
+        &mut self,
+        context: &GossipContext<'_>,
+        rng: &mut StdRng,
+        out: &mut Vec<Action>,
+    ) {
+        let Some(series) = self.series else { return };
+        if context.now < series.ends_at {
+            out.push(Action::ScheduleAt(series.ends_at, TimerEvent::CheckRelay));
+            return;
+        }
+
+        self.series = None;
+        if series.records >= MIN_CHECKED_SERIES {
+            let partner = context
+                .members
+                .sample_active(1, |peer| *peer != context.me(), rng);
+            out.extend(partner.iter().map(|peer| Action::sync(peer.addr())));
         }
     }
 
@@ -133,7 +194,8 @@ impl RecordRelay {
             return;
         }
         if self.waiting.is_empty() {
-            *self = Self::default();
+            self.next_round = None;
+            self.has_overflowed = false;
             return;
         }
 
@@ -208,27 +270,12 @@ fn recipients(
     context: &GossipContext<'_>,
     rng: &mut StdRng,
 ) -> Vec<Peer> {
-    // List the other members in id order, from this node's successor round to its predecessor.
     let me = context.me().id;
-    let mut ring: Vec<_> = context
-        .members
-        .active()
-        .filter(|peer| peer.id != me)
-        .collect();
-    let successor = ring.partition_point(|peer| peer.id < me);
-    ring.rotate_left(successor);
-
-    // From each end, take the members up to and including the first that will pass the records on.
     let owners: Vec<_> = records.iter().map(|record| record.owner).collect();
-    let mut chosen = Vec::new();
-    for _direction in 0..2 {
-        let first_relay = ring
-            .iter()
-            .position(|peer| will_relay(peer, &owners, context));
-        let count = first_relay.map_or(ring.len(), |index| index + 1);
-        chosen.extend(ring.drain(..count.min(MAX_PER_DIRECTION)));
-        ring.reverse();
-    }
+
+    let mut ring = context.members.ring_after(me);
+    let mut chosen = up_to_first_relay(&mut ring, &owners, context);
+    chosen.extend(up_to_first_relay(ring.rev(), &owners, context));
 
     if let [record] = records
         && !record.needs_random_recipient(&chosen)
@@ -237,8 +284,27 @@ fn recipients(
     }
 
     let random_count = newcomers.clamp(1, MAX_RANDOM_RECIPIENTS);
-    chosen.extend(ring.into_iter().sample(rng, random_count));
+    let is_other = |peer: &Peer| peer.id != me && !chosen.contains(peer);
+    let random = context.members.sample_active(random_count, is_other, rng);
+    chosen.extend(random);
     chosen
+}
+
+/// Takes `neighbours` up to and including the first that will pass the records on.
+fn up_to_first_relay(
+    neighbours: impl Iterator<Item = Peer>,
+    owners: &[NodeId],
+    context: &GossipContext<'_>,
+) -> Vec<Peer> {
+    let mut taken = Vec::new();
+
+    for peer in neighbours.take(MAX_PER_DIRECTION) {
+        taken.push(peer);
+        if will_relay(&peer, owners, context) {
+            break;
+        }
+    }
+    taken
 }
 
 /// Returns true if `peer` can be relied on to relay the records of all `owners`.
@@ -249,4 +315,17 @@ fn will_relay(peer: &Peer, owners: &[NodeId], context: &GossipContext<'_>) -> bo
     let is_alive = matches!(context.members.liveness(peer), MemberLiveness::Alive { .. });
 
     supports_relaying && is_alive && !owners.contains(&peer.id)
+}
+
+/// Returns true for a server that does not announce a cluster, although this node does. Having joined, it fetches the
+/// bootstrap state and replaces its record within milliseconds.
+pub(crate) fn is_learning_cluster(id: &NodeId, context: &GossipContext<'_>) -> bool {
+    let metadata = |id: &NodeId| context.members.record(id).map(|record| record.metadata());
+    let knows_cluster =
+        metadata(&context.me().id).is_some_and(|own| own.founding.cluster_id.is_some());
+
+    knows_cluster
+        && metadata(id).is_some_and(|theirs| {
+            theirs.role == Role::Server && theirs.founding.cluster_id.is_none()
+        })
 }

@@ -299,6 +299,11 @@ pub(crate) fn peek_proof(mut bytes: &[u8]) -> Option<(Peer, Stamp)> {
     }
 }
 
+/// Returns true if an item announces a record that is too large to gossip.
+pub(crate) fn is_announcement(item: &[u8]) -> bool {
+    item.first() == Some(&ANNOUNCED)
+}
+
 /// Decodes only what a rumour is about and its version, which is enough to detect a duplicate. Returns `None` for an
 /// item that is never forwarded, such as a nack.
 fn read_topic(mut bytes: &[u8]) -> Result<Option<RumourKey>, RumourError> {
