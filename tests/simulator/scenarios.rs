@@ -9,6 +9,7 @@ mod datacenters;
 mod departed_members;
 mod detector_experiments;
 mod encryption;
+mod event_costs;
 mod failure_detection;
 mod foca_workarounds;
 mod large_seed_lists;

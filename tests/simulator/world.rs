@@ -3,10 +3,12 @@
 //! produces the same run, byte for byte.
 
 mod blocked_member;
+mod cpu_limit;
 pub(crate) mod deployment;
 pub(crate) mod discovery;
 mod event_queue;
 pub(crate) mod history;
+pub(crate) mod host_costs;
 mod hosts;
 pub(crate) mod invariants;
 pub(crate) mod member_views;
@@ -37,9 +39,11 @@ use rand::{SeedableRng as _, rngs::StdRng};
 
 use self::{
     blocked_member::BlockedIo,
+    cpu_limit::CpuLimit,
     discovery::{PollMutant, SimBalancer, SimDiscovery},
     event_queue::SimEventQueue,
     history::MembershipHistory,
+    host_costs::CostMeter,
     invariants::InvariantChecker,
     network::{SimEvent, SimNetwork},
     process::SimProcess,
@@ -92,6 +96,8 @@ struct SimHost {
     /// Set once the host has sent something that it has not persisted; it then crashes at the end of the turn. Only
     /// used for that injected bug.
     crash_after_turn: bool,
+    meter: CostMeter,
+    cpu_limit: Option<CpuLimit>,
 }
 
 /// A simulated network with its hosts and one clock.
@@ -192,6 +198,8 @@ impl Simulation {
             next_wake: None,
             awake_at: None,
             crash_after_turn: false,
+            meter: CostMeter::default(),
+            cpu_limit: None,
         });
         node
     }
@@ -267,6 +275,9 @@ impl Simulation {
         };
         self.now = self.now.max(at);
         let node = sim_event.node();
+        if let Some(later) = self.throttled_until(node) {
+            return self.push(later, sim_event);
+        }
         let Some(sim_event) = self.hold_back(node, sim_event) else {
             return;
         };
@@ -287,6 +298,7 @@ impl Simulation {
     fn deliver(&mut self, node: HostIndex, sim_event: SimEvent) {
         let now = self.now;
         let boot = self.hosts[node].boot;
+        let verified_before = record_cache::reads();
         let process = self.hosts[node].process.as_mut();
         match sim_event {
             SimEvent::Datagram { from, payload, .. } => {
@@ -340,6 +352,7 @@ impl Simulation {
                     && asked == boot
                 {
                     process.handle_reply(exchange, answer.as_deref().map_err(Clone::clone), now);
+                    self.hosts[node].meter.answered = answer.is_ok().then_some(exchange);
                 }
             }
             SimEvent::Wake(_) => return self.wake(node),
@@ -347,6 +360,9 @@ impl Simulation {
                 return self.send_heartbeat(node, scheduled_boot);
             }
         }
+
+        let verified = record_cache::reads() - verified_before;
+        self.hosts[node].meter.costs.work += 1 + verified;
         self.drain(node);
     }
 

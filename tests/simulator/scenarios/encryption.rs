@@ -14,7 +14,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const FIRST_KEY: u8 = 1;
 const SECOND_KEY: u8 = 2;
 
-fn key(number: u8) -> Key {
+pub(super) fn key(number: u8) -> Key {
     Key::new([number; 32].into())
 }
 

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use crate::{
     scenarios::detector_experiments,
-    support::{memory::peak_kb, seed_count},
+    support::{environment, memory::peak_kb, seed_count},
     world::{
         HostIndex, Simulation, history::ObservedStatusChange, member_views::come_to_know_each_other,
     },
@@ -446,6 +446,59 @@ fn join_and_crash_10000_members() {
             "seed {seed}: {times:?}"
         );
     }
+}
+
+/// Fifty hosts restart, ten a second, and then a third of all is lost. The hosts run only gossip, because 5,000 whole
+/// agents need more than 24 GB. `FLEET_SIZE` sets another size.
+#[test]
+#[ignore = "benchmark; takes many minutes"]
+fn rolling_restart_and_loss_of_a_zone_among_5000_members() {
+    let size = environment::text("FLEET_SIZE").map_or(5_000, |size| size.parse().unwrap());
+    let seed = 0;
+    let (mut world, nodes, _) = start_together_until_all_joined(size, seed);
+    wait_for_quiet(&mut world, &nodes, size, seed, "join");
+
+    for batch in nodes[1..=50].chunks(10) {
+        for node in batch {
+            world.leave(*node);
+        }
+        world.run_for(SECOND);
+        world.start_all(batch);
+    }
+    let took = time_until_all_list_active(&mut world, &nodes);
+    print_result("rolling restart", size, seed, took, &world);
+
+    let (survivors, zone) = nodes.split_at(size * 2 / 3);
+    world.cut(survivors, zone);
+    for node in zone {
+        world.crash(*node);
+    }
+    let took = time_until_all_list_active(&mut world, survivors);
+    print_result("loss of a zone", size, seed, took, &world);
+
+    let false_failure = world
+        .history
+        .failures()
+        .find(|change| (51..survivors.len()).contains(&change.subject));
+    assert_eq!(false_failure, None);
+}
+
+/// Runs until each of `nodes` lists as many active members as there are `nodes`.
+fn time_until_all_list_active(world: &mut Simulation, nodes: &[HostIndex]) -> Duration {
+    let began = world.now;
+    let is_right = |world: &Simulation, node: HostIndex| {
+        let active = world
+            .gossip(node)
+            .statuses()
+            .filter(|status| status.is_active());
+        active.count() == nodes.len()
+    };
+
+    while !nodes.iter().all(|node| is_right(world, *node)) {
+        assert!(world.now < began + 120 * SECOND, "the lists still differ");
+        world.run_for(SECOND / 2);
+    }
+    world.now - began
 }
 
 #[derive(Debug)]

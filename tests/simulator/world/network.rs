@@ -236,6 +236,7 @@ impl Simulation {
     }
 
     pub(super) fn send_datagram(&mut self, from: HostIndex, to: SocketAddr, payload: Bytes) {
+        self.hosts[from].meter.count_datagram(&payload);
         self.traffic.datagrams += 1;
         self.traffic.bytes += payload.len() as u64;
         self.hash_packet(SentPacketKind::Datagram, from, to, &payload);
@@ -279,6 +280,8 @@ impl Simulation {
     }
 
     pub(super) fn open_stream(&mut self, from: HostIndex, dial: Dial) {
+        self.count_dial(from, &dial);
+
         let Dial {
             exchange,
             to,
@@ -381,6 +384,7 @@ impl Simulation {
             loss = loss.max(self.network.link_loss);
         }
         self.traffic.bytes += event.length();
+        self.hosts[from].meter.count_frame(event.length());
         for _segment in 0..2 {
             let mut wait = RETRANSMIT;
             while self.rng.random_bool(loss) {
