@@ -32,6 +32,13 @@ pub(crate) fn render(root: &Path) -> Result<String, String> {
         ),
         ("{comparison}", tables::comparison(&rows)),
         ("{fleets}", tables::fleets(&rows)),
+        ("{storms}", tables::storms(&rows)),
+        ("{synthetic}", tables::synthetic(&rows)),
+        (
+            "{synthetic_machine}",
+            tables::machine_of(&rows, "synthetic"),
+        ),
+        ("{requests}", tables::requests(&rows)),
         ("{slow_probes}", tables::slow_probes(&rows)),
         ("{installed_build}", tables::installed_build(&rows)),
         ("{replacements}", tables::replacements(&rows)),

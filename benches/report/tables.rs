@@ -178,6 +178,106 @@ pub(super) fn fleets(rows: &[Row]) -> String {
     compare(rows, PRODUCTION, &metrics)
 }
 
+/// Compares the costs of changes and outages with Serf's, among members with the default role.
+pub(super) fn storms(rows: &[Row]) -> String {
+    let per_member = [
+        ("traffic (KiB)", "/bytes", 1024.0),
+        ("CPU (ms)", "/cpu_ms", 1.0),
+    ];
+    let growth = [
+        ("all traffic (KiB)", "/gross_bytes", 1024.0),
+        ("traffic beyond idle (KiB)", "/bytes", 1024.0),
+        ("connections in the fleet", "/connections", 1.0),
+        ("all CPU (ms)", "/gross_cpu_ms", 1.0),
+    ];
+    let busiest = [(
+        "the busiest member's traffic (KiB)",
+        "/busiest_bytes",
+        1024.0,
+    )];
+    let starved = [
+        ("time to settle (s)", "/settled_s", 1.0),
+        ("agents that exit", "/exited", 1.0),
+    ];
+    let cases = [
+        ("Growth", "storm_growth", growth.to_vec()),
+        ("Each rolling restart", "storm_restart", per_member.to_vec()),
+        ("A tag change on all", "storm_tags", per_member.to_vec()),
+        (
+            "An event of 500 bytes",
+            "storm_event",
+            [&busiest[..], &per_member].concat(),
+        ),
+        (
+            "A third is cut off for 3 s",
+            "storm_blip",
+            per_member.to_vec(),
+        ),
+        (
+            "The same, limited to 10m of CPU each",
+            "storm_starved",
+            starved.to_vec(),
+        ),
+    ];
+
+    let mut metrics = Vec::new();
+    for (case, scenario, mut figures) in cases {
+        if select(rows, "peers", scenario).any(|row| row.number("/missed") > Some(0.0)) {
+            figures.push(("members that missed a change", "/missed", 1.0));
+        }
+        for (figure, pointer, divisor) in figures {
+            metrics.push((format!("{case}: {figure}"), scenario, 100, pointer, divisor));
+        }
+    }
+    compare(rows, PRODUCTION, &metrics)
+}
+
+/// Tabulates one agent's usage among synthetic members, with one line per fleet size.
+pub(super) fn synthetic(rows: &[Row]) -> String {
+    let lines = select(rows, "synthetic", "synthetic").map(|row| {
+        let [rest, changes, loss] = ["rest", "changes", "loss"].map(|phase| {
+            let cpu = cell(row, &format!("/{phase}/millicores"));
+            let memory = cell(row, &format!("/{phase}/peak_mib"));
+            format!("{cpu}m, {memory} MiB")
+        });
+        line(
+            &row.members().to_string(),
+            [rest, changes, loss, cell(row, "/loss_detected_s")],
+        )
+    });
+    table(
+        &[
+            "Members",
+            "At rest",
+            "Ten tag changes a second",
+            "A third falls silent",
+            "Until those are listed as failed (s)",
+        ],
+        lines,
+    )
+}
+
+/// Derives the resources to request from the usage among synthetic members. The page states the formula.
+pub(super) fn requests(rows: &[Row]) -> String {
+    /// The resident pages of the released program: its resident memory less its private memory.
+    const PROGRAM_MIB: f64 = 25.0;
+
+    let round_up = |value: f64, step: f64| (value / step).ceil() * step;
+    let lines = select(rows, "synthetic", "synthetic").filter_map(|row| {
+        let peaks = ["join", "rest", "changes", "loss"]
+            .map(|phase| row.number(&format!("/{phase}/peak_mib")));
+        let peak_mib = peaks.into_iter().flatten().reduce(f64::max)?;
+
+        let cpu = round_up(row.number("/rest/millicores")? * 2.0, 10.0);
+        let memory = round_up(peak_mib * 1.25 + PROGRAM_MIB, 16.0);
+        Some(line(
+            &row.members().to_string(),
+            [format!("`{cpu}m`"), format!("`{memory}Mi`")],
+        ))
+    });
+    table(&["Members, up to", "CPU", "Memory"], lines)
+}
+
 /// Compares `--probe-interval 1s` with Serf.
 pub(super) fn slow_probes(rows: &[Row]) -> String {
     let metrics = [
@@ -239,10 +339,14 @@ pub(super) fn replacements(rows: &[Row]) -> String {
 }
 
 /// A metric has a label, a scenario, a cluster size, a JSON pointer, and the divisor that converts to the label's unit.
-fn compare(rows: &[Row], our_agent: &str, metrics: &[(&str, &str, u64, &str, f64)]) -> String {
+fn compare(
+    rows: &[Row],
+    our_agent: &str,
+    metrics: &[(impl AsRef<str>, &str, u64, &str, f64)],
+) -> String {
     let lines = metrics
         .iter()
-        .map(|&(label, scenario, size, pointer, divisor)| {
+        .map(|&(ref label, scenario, size, pointer, divisor)| {
             let [ours, serf] = [our_agent, "serf"].map(|agent| {
                 let runs = peers(rows, scenario, agent).filter(|row| row.members() == size);
                 let samples = runs.flat_map(|row| row.samples(pointer));
@@ -252,7 +356,7 @@ fn compare(rows: &[Row], our_agent: &str, metrics: &[(&str, &str, u64, &str, f64
                 }))
             });
             line(
-                label,
+                label.as_ref(),
                 [
                     ours.to_string(),
                     serf.to_string(),
