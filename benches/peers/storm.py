@@ -28,6 +28,8 @@ IDLE_ATTEMPTS = 4
 MAX_IDLE_BYTES_PER_S = 1200
 RESTARTS = 8
 EVENT_BYTES = 500
+# The previous row may have overloaded the machine. Agents then stay slow for this long, and would overlook a blip.
+SLOWDOWN_S = 15
 BLIP_S = 3
 LIMIT_MILLICORES = 10
 # Traffic is normal if the average member exceeds its idle rate by less than this. Serf's state exchanges need the margin.
@@ -159,6 +161,7 @@ class StormFleet:
         return self._costs_since(before, self._lists_tag("v2", len(self.hosts)))
 
     def blip(self) -> Figures:
+        time.sleep(SLOWDOWN_S)
         before = self._usage()
         self._cut_off_zone()
         return self._costs_since(before, self._lists_all)
@@ -176,6 +179,7 @@ class StormFleet:
 
     def starved(self) -> Figures:
         """Measures the time from the end of a blip until traffic stays normal and every member lists all others."""
+        time.sleep(SLOWDOWN_S)
         with limited(self.cluster.procs, LIMIT_MILLICORES):
             before_blip = self._usage_over(QUIET_S)
             self._cut_off_zone()

@@ -496,21 +496,9 @@ impl MemberTable {
             .is_some_and(|proof| proof.stamp() >= stamp)
     }
 
-    /// Returns the active members whose latest record has only been announced.
-    pub(super) fn with_announced_record(&self) -> impl Iterator<Item = Peer> {
-        let owners = self.proofs.keys().filter(|id| self.is_active(id));
-        owners.filter_map(|id| self.peer(id))
-    }
-
-    /// Returns the active members of which no record is stored.
-    pub(super) fn without_record(&self) -> impl Iterator<Item = Peer> {
-        // Both tables are in id order.
-        let mut owners = self.records.keys().peekable();
-
-        self.active().filter(move |peer| {
-            while owners.next_if(|owner| **owner < peer.id).is_some() {}
-            owners.peek() != Some(&&peer.id)
-        })
+    /// Returns true if the latest record of an active member has only been announced.
+    pub(super) fn awaits_any_record(&self) -> bool {
+        self.proofs.keys().any(|id| self.is_active(id))
     }
 
     /// Records that an operator has removed this generation (start or rejoin) of a node, and all earlier ones, with

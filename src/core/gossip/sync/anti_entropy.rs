@@ -3,10 +3,7 @@
 
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
-use rand::{
-    rngs::StdRng,
-    seq::{IndexedRandom as _, IteratorRandom as _},
-};
+use rand::{rngs::StdRng, seq::IndexedRandom as _};
 
 use super::{
     announcement_pacer::AnnouncementPacer, buckets::Buckets,
@@ -42,9 +39,6 @@ const MIN_FETCH_DELAY: Duration = Duration::from_millis(250);
 /// Maximum delay between requests for missing metadata records, similar to the retry interval of a join whose seeds do
 /// not respond.
 const MAX_FETCH_DELAY: Duration = Duration::from_secs(2);
-/// Number of members that share the retries for an announced record with its owner.
-const OTHER_SOURCES: usize = 3;
-
 /// Factor by which a sync without a difference lengthens the interval, in addition to the doubling.
 const MATCH_BACKOFF: u32 = 8;
 
@@ -216,6 +210,7 @@ impl AntiEntropy {
 
     /// Schedules a sync, in case the node that has announced a large record does not deliver it.
     pub(crate) fn on_announced_record(&mut self, timing: &Timing, out: &mut Vec<Action>) {
+        self.missing.wait = MIN_FETCH_DELAY / 2;
         self.schedule_fetch(timing.gossip_period * 3, out);
     }
 
@@ -266,8 +261,8 @@ impl AntiEntropy {
     }
 
     /// Picks a node to ask for the signed metadata records that this node lacks, and schedules a retry. The candidates
-    /// are the members whose own record is missing, and the last peer that mentioned a node without a record here.
-    /// An announced record may come from any member, or from its owner. Returns `None` if nothing is missing.
+    /// are the last peer that mentioned a node without a record here and, for an announced record, a random member. Its
+    /// owner is not preferred, because all nodes would ask it. Returns `None` if nothing is missing.
     pub(crate) fn choose_fetch_peer(
         &mut self,
         context: &GossipContext<'_>,
@@ -276,12 +271,12 @@ impl AntiEntropy {
     ) -> Option<SocketAddr> {
         self.missing.is_scheduled = false;
 
-        let members = context.members;
-        let mut candidates: Vec<_> = members.without_record().map(|peer| peer.addr()).collect();
-        if let Some(owner) = members.with_announced_record().choose(rng) {
-            let me = context.me();
-            let others = members.sample_active(OTHER_SOURCES, |peer| *peer != me, rng);
-            candidates.extend(others.iter().chain([&owner]).map(Peer::addr));
+        let mut candidates = Vec::new();
+        if context.members.awaits_any_record() {
+            let others = context
+                .members
+                .sample_active(1, |peer| *peer != context.me(), rng);
+            candidates.extend(others.iter().map(Peer::addr));
         }
         if let Some(addr) = self.missing.mentioned_by.take() {
             candidates.push(addr);
