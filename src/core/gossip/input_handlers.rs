@@ -222,7 +222,7 @@ impl Gossip {
         self.apply_packet(packet, transport, now);
         self.parts.dispatch(now);
 
-        // A node fetches a large record before it gossips the announcement, so the sender normally has it.
+        // The sender has usually fetched the record by now. If its announcement was faster, a later sync retries.
         if !announced.is_empty() && self.parts.link.syncs() < MAX_SYNCS {
             self.send_entries(
                 (sender.addr(), Some(sender.id)),

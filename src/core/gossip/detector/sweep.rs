@@ -243,7 +243,7 @@ impl Sweeps {
                 && !context.is_survivor(&peer.id)
                 && !is_pending(&peer.id)
         };
-        // Whoever suspects a member has already asked others to probe it. If every node did so too, the probes of a lost
+        // A suspect's accuser has already asked others to probe it. If every node did so too, the probes of a lost
         // zone would grow with the square of its size.
         let is_unexamined = |peer: &Peer| {
             matches!(context.members.liveness(peer), MemberLiveness::Alive { .. })

@@ -16,7 +16,7 @@ use crate::{
     node::NodeId,
 };
 
-/// Maximum number of entries whose variants are tried. That takes a few milliseconds.
+/// Maximum number of entries whose variants are tried. It bounds the hashing in one event-loop iteration.
 const MAX_EXAMINED: usize = 2_048;
 
 /// Maximum number of statuses that one sync sends in each direction. Later syncs deliver the rest.
