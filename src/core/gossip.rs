@@ -271,6 +271,12 @@ impl Gossip {
         _ = self.parts.write_metadata(self.parts.own_metadata().clone());
     }
 
+    /// Keeps this node at full speed when it lacks CPU time, as a mutant for simulations of overload.
+    #[doc(hidden)]
+    pub fn ignore_starvation(&mut self) {
+        self.parts.timers.starvation().disable();
+    }
+
     /// Names the members that make up the quorum, which are probed first if many members fail.
     pub(crate) fn watch_voters(&mut self, voters: impl Iterator<Item = NodeId>) {
         self.parts.detector.sweeps_mut().set_voters(voters);

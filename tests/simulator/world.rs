@@ -121,6 +121,8 @@ pub(crate) struct Simulation {
     balancers: BTreeMap<SocketAddr, SimBalancer>,
     /// An injected bug in the polling of providers.
     pub(crate) poll_mutant: Option<PollMutant>,
+    /// An injected bug: processes that start from now on do not slow down when they lack CPU time.
+    pub(crate) ignores_starvation: bool,
     /// Number of polls that all hosts have made.
     pub(crate) provider_calls: u64,
     queue: SimEventQueue,
@@ -152,6 +154,7 @@ impl Simulation {
             by_addr: BTreeMap::new(),
             balancers: BTreeMap::new(),
             poll_mutant: None,
+            ignores_starvation: false,
             provider_calls: 0,
             queue: SimEventQueue::default(),
             rng: StdRng::seed_from_u64(seed),

@@ -127,7 +127,7 @@ impl GossipComponents {
 
     /// Sets the timer for an anti-entropy sync.
     pub(super) fn schedule_sync(&mut self, sync: ScheduledSync, now: Instant) {
-        let after = sync.after * self.timers.slowdown(now);
+        let after = sync.after * self.timers.cpu_state(now).interval_factor();
         let delay = TimerDelay::WideJitter(after.min(self.timing.compare_period));
         self.timers
             .schedule_after(now, delay, TimerEvent::Sync(sync.schedule_id));
@@ -260,6 +260,10 @@ impl GossipComponents {
     pub(super) fn propagate_changes(&mut self, refreshed: &RefreshResult, now: Instant) {
         for change in &refreshed.changes {
             let id = change.after.peer.id;
+            if change.is_refutation() {
+                self.timers.starvation().record_false_suspicion(now);
+            }
+
             // The detector returns a time if the member is flapping. The timer clears the degraded flag after that
             // time.
             if let Some(until) = self.detector.record_change(change, &self.timing, now) {
@@ -678,7 +682,7 @@ impl GossipComponents {
             // The engine answers each copy of a suspicion with a gossip round, even if it has already refuted it.
             let is_refuted = update.status == SwimStatus::Suspect
                 && update.incarnation < self.swim.incarnation();
-            let is_too_costly = is_refuted && self.timers.slowdown(now) > 1;
+            let is_too_costly = is_refuted && self.timers.cpu_state(now).limits_traffic();
             return if is_current_run && !is_too_costly {
                 UpdateDisposition::Keep
             } else {
@@ -709,17 +713,19 @@ impl GossipComponents {
     /// over slow links raises about one refuted suspicion per node, and they would keep every queue full.
     fn should_forward(&self, rumour: &Rumour) -> bool {
         let backlog = self.swim.backlog();
-        let is_news =
-            |owner, stamp| self.wants_record(owner, stamp) && spare_rumour_capacity(backlog) > 0;
         let has_room = backlog.items < MAX_MEMBERS;
 
         match rumour {
-            Rumour::Metadata(owner, record) => is_news(owner.id, record.stamp()),
-            Rumour::Announced(owner, generation) => {
-                is_news(owner.id, generation.stamp())
-                    && !self.members.awaits_record(owner.id, generation.stamp())
+            Rumour::Metadata(owner, record) => {
+                self.wants_record(owner.id, record.stamp()) && spare_rumour_capacity(backlog) > 0
             }
-            Rumour::Left(_) => has_room,
+            // Recipients fetch the record from the sender, so it is announced once it has arrived here.
+            Rumour::Announced(..) => false,
+            Rumour::Left(leave) => {
+                let known = self.members.peer(&leave.peer().id);
+                let has_returned = known.is_some_and(|known| known.is_later_than(leave.peer()));
+                has_room && !has_returned
+            }
             // Only the side that has yet to rejoin needs this.
             Rumour::Healed { there, .. } => {
                 has_room && self.members.liveness(there) == MemberLiveness::Failed
@@ -850,13 +856,15 @@ impl GossipComponents {
     }
 
     /// Records a leave message and immediately marks that member as down.
+    ///
+    /// That status is not gossiped. Being smaller, it would overtake the leave message, and be checked as a failure.
     fn record_leave(&mut self, left: LeaveMessage) {
         self.members.record_leave(left);
         if self.members.liveness(left.peer()).is_active()
             && let Some(peer) = self.members.peer(&left.peer().id)
         {
             self.swim
-                .apply(MemberState::down(peer), Dissemination::Gossiped);
+                .apply(MemberState::down(peer), Dissemination::LocalOnly);
         }
     }
 

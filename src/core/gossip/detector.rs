@@ -32,7 +32,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rand::rngs::StdRng;
+use rand::{rngs::StdRng, seq::IteratorRandom as _};
 
 pub(super) use self::probe::{PathStats, Transport};
 use self::{
@@ -48,7 +48,7 @@ use self::{
     suspicion_messages::{
         accusing_ping, confirm_failure, notify_members, notify_suspect, request_confirmations,
     },
-    sweep::Sweeps,
+    sweep::{Sweeps, is_long_suspected},
 };
 use super::{
     identity::peer::Peer,
@@ -79,6 +79,8 @@ const MAX_PENDING: usize = 96;
 const MAX_PENDING_WHEN_STARVED: usize = 1;
 /// Maximum number of lasting suspicions that are repeated to one member. They fit in a datagram, even with IPv6.
 const MAX_REPEATED_SUSPICIONS: usize = 16;
+/// Maximum number of stale suspects that are pinged per heal period.
+const MAX_STALE_SUSPECT_PINGS: usize = 8;
 /// Length of the rumour queue at which accusations are no longer gossiped. Confirmations are also sent directly.
 const MAX_QUEUED_ACCUSATIONS: usize = 64;
 
@@ -87,7 +89,7 @@ const MAX_QUEUED_ACCUSATIONS: usize = 64;
 const MAX_UPDATES_BESIDE_ACCUSATIONS: usize = 3;
 
 fn max_pending(context: &GossipContext<'_>) -> usize {
-    if context.is_starved() {
+    if context.cpu.limits_traffic() {
         MAX_PENDING_WHEN_STARVED
     } else {
         MAX_PENDING
@@ -276,7 +278,7 @@ impl Detector {
     fn deadline(&self, suspicion: &Suspicion, context: &GossipContext<'_>) -> Instant {
         let accused = &suspicion.accused;
         let flap_factor = self.flapping.timeout_factor(accused.id, context.now);
-        let factor = flap_factor.max(context.slowdown);
+        let factor = flap_factor.max(context.cpu.timeout_factor());
         let link_delay = self.link_delay(&accused.id, context.members);
         let confirmed = (context.timing.suspicion + link_delay * 2) * factor;
 
@@ -315,8 +317,8 @@ impl Detector {
             return;
         };
 
-        let next_notification =
-            suspicion.last_notified + context.timing.notify_interval() * context.slowdown;
+        let next_notification = suspicion.last_notified
+            + context.timing.notify_interval() * context.cpu.timeout_factor();
         let at = self.deadline(suspicion, context).min(next_notification);
         out.push(Action::ScheduleAt(
             at.max(context.now),
@@ -430,7 +432,7 @@ impl Detector {
         }
 
         // The earlier notification may have been lost, or dropped by a flooded host.
-        if suspicion.last_notified + context.timing.notify_interval() * context.slowdown
+        if suspicion.last_notified + context.timing.notify_interval() * context.cpu.timeout_factor()
             <= context.now
         {
             suspicion.last_notified = context.now;
@@ -533,7 +535,7 @@ impl Detector {
         }
 
         // A starved node would read the answer too late, and confirm a false suspicion.
-        if context.is_starved() {
+        if context.cpu.is_late() {
             return;
         }
 
@@ -777,7 +779,7 @@ impl Detector {
             suspicion.record_lost_request();
             return;
         }
-        if !is_suspect && !context.is_settling && !context.is_starved() {
+        if !is_suspect && !context.is_settling && !context.cpu.limits_traffic() {
             out.push(Action::Suspect(SuspicionReport {
                 accused: known.peer,
                 incarnation: declared_incarnation,
@@ -850,6 +852,26 @@ impl Detector {
         if is_due {
             self.reminded.insert(sender.id, context.now);
             out.push(notify_suspect(sender, incarnation));
+        }
+    }
+
+    /// Pings members that other nodes reported as suspect long ago. This node may have missed their refutations, which no
+    /// sync delivers, because digests do not tell suspect from alive. An ack carries the refutation.
+    pub(super) fn ping_stale_suspects(
+        &self,
+        context: &GossipContext<'_>,
+        rng: &mut StdRng,
+        out: &mut Vec<Action>,
+    ) {
+        if context.cpu.is_late() || context.swim.backlog().updates > 0 {
+            return;
+        }
+
+        let stale = context.members.suspects().filter(|peer| {
+            is_long_suspected(peer, context) && !self.open_suspicions.contains_key(&peer.id)
+        });
+        for suspect in stale.sample(rng, MAX_STALE_SUSPECT_PINGS) {
+            out.push(Action::Send(suspect, extra_probe::ping(0)));
         }
     }
 
@@ -974,11 +996,14 @@ impl Detector {
         rng: &mut StdRng,
         out: &mut Vec<Action>,
     ) {
-        // The ack is probably just late, and a retry costs ten times as much as the probe.
-        if context.is_starved() && !self.probes.has_just_failed() {
-            return;
+        if self.is_retry_worthwhile(context) {
+            self.probes.retry(context, rng, out);
         }
-        self.probes.retry(context, rng, out);
+    }
+
+    /// On a starved node, a first missing ack is probably just late, and a retry costs ten times as much as the probe.
+    fn is_retry_worthwhile(&self, context: &GossipContext<'_>) -> bool {
+        !context.cpu.is_late() || self.probes.has_just_failed()
     }
 
     /// Ends the current probe, just before the next one starts. A target that did not respond is suspected, unless its
@@ -993,9 +1018,8 @@ impl Detector {
         let one_way_target = self.one_way.check_probe(&mut self.probes, context);
         let is_one_way = one_way_target.is_some();
 
-        let was_retried = !context.is_starved() || self.probes.has_just_failed();
         if !is_one_way
-            && was_retried
+            && self.is_retry_worthwhile(context)
             && let Some((accused, incarnation)) = self.probes.unresponsive_target(context)
         {
             out.push(Action::Suspect(SuspicionReport {

@@ -146,7 +146,7 @@ impl ClusterFixture {
             swim: &self.swim,
             members: &self.members,
             is_settling: self.is_settling,
-            slowdown: 1,
+            cpu: super::starvation::CpuState::Normal,
             sweep_began: None,
         }
     }

@@ -4,7 +4,6 @@
 use std::{net::SocketAddr, time::Instant};
 
 use bytes::Bytes;
-use rand::seq::IteratorRandom as _;
 
 use super::{
     Gossip,
@@ -222,7 +221,7 @@ impl Gossip {
         self.apply_packet(packet, transport, now);
         self.parts.dispatch(now);
 
-        // The sender has usually fetched the record by now. If its announcement was faster, a later sync retries.
+        // Releases up to 0.7.0 forward an announcement before they have the record. A later sync then retries.
         if !announced.is_empty() && self.parts.link.syncs() < MAX_SYNCS {
             self.send_entries(
                 (sender.addr(), Some(sender.id)),
@@ -1063,7 +1062,7 @@ impl Gossip {
         self.parts
             .timers
             .track_starvation(self.parts.swim.size(), now);
-        if self.parts.timers.slowdown(now) > 1 {
+        if self.parts.timers.cpu_state(now).is_late() {
             self.parts.detector.record_slow();
         }
 
@@ -1176,6 +1175,9 @@ impl Gossip {
                 let delay = TimerDelay::WideJitter(parts.timing.heal_period);
                 parts.timers.schedule_after(now, delay, TimerEvent::Heal);
                 parts.joining.heal(&context, parts.timers.rng(), &mut out);
+                parts
+                    .detector
+                    .ping_stale_suspects(&context, parts.timers.rng(), &mut out);
                 out.push(Action::Reap);
             }
             // The timer is obsolete if the sync schedule has been restarted since it was set.
@@ -1265,8 +1267,8 @@ impl Gossip {
         let next_sync = parts.anti_entropy.next(&parts.timing);
         parts.schedule_sync(next_sync, now);
 
-        let member_addrs = parts.swim.members().map(Peer::addr);
-        if let Some(to) = member_addrs.choose(parts.timers.rng()) {
+        let context = gossip_context!(parts, now);
+        if let Some(to) = context.random_peer(parts.timers.rng()) {
             parts.actions.push_front([Action::sync(to)]);
         }
     }

@@ -1,10 +1,16 @@
 //! The read-only context that gossip components use in addition to their own state.
 
-use std::time::{Duration, Instant};
+use std::{
+    net::SocketAddr,
+    time::{Duration, Instant},
+};
+
+use rand::rngs::StdRng;
 
 use super::{
     identity::{future_epoch_check::EpochLimit, peer::Peer},
     members::MemberTable,
+    starvation::CpuState,
     swim::foca_adapter::FocaAdapter,
     timing_profiles::Timing,
 };
@@ -23,8 +29,7 @@ pub(super) struct GossipContext<'a> {
     pub(super) is_settling: bool,
     /// The start of the current sweep, which looks for the survivors of a mass failure.
     pub(super) sweep_began: Option<Instant>,
-    /// The factor by which this node slows down because it lacks CPU time; normally 1. See `starvation`.
-    pub(super) slowdown: u32,
+    pub(super) cpu: CpuState,
 }
 
 impl GossipContext<'_> {
@@ -43,8 +48,12 @@ impl GossipContext<'_> {
         self.size() - 1
     }
 
-    pub(super) fn is_starved(&self) -> bool {
-        self.slowdown > 1
+    /// Returns the address of another active member, chosen at random.
+    pub(super) fn random_peer(&self, rng: &mut StdRng) -> Option<SocketAddr> {
+        let chosen = self
+            .members
+            .sample_active(1, |peer| peer.id != self.me().id, rng);
+        chosen.first().map(Peer::addr)
     }
 
     /// Returns true if a member has been heard from recently, and during the current sweep.
@@ -89,7 +98,7 @@ macro_rules! gossip_context {
             members: &$parts.members,
             is_settling: $parts.partition.is_settling($now),
             sweep_began: $parts.detector.sweeps().began(),
-            slowdown: $parts.timers.slowdown($now),
+            cpu: $parts.timers.cpu_state($now),
         }
     };
 }

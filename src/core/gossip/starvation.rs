@@ -1,8 +1,7 @@
 //! Detects that this process keeps waiting for the CPU, as under a container's limit.
 //!
 //! Its answers are then late. If its peers have the same limit, late answers cause retries, suspicions and rumours, which
-//! take more CPU time, and the overload sustains itself. A starved node therefore gossips less often, checks no
-//! suspicions for others, and waits longer before it retries or declares anything.
+//! take more CPU time, and the overload sustains itself. [`CpuState`] says how a node breaks that cycle.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +11,7 @@ const SLOWDOWN: u32 = 4;
 /// The largest cluster that never slows down. Its traffic cannot sustain an overload, and its failures matter at once.
 const MAX_UNSLOWED_MEMBERS: usize = 16;
 
-/// Time after which a node that is still starved works normally for a `BREAK`, so that failures are still detected.
+/// Time after which a node that is still starved trusts its timeouts for a `BREAK`, so that failures are still detected.
 const MAX_DURATION: Duration = Duration::from_secs(30);
 const BREAK: Duration = Duration::from_secs(5);
 
@@ -28,8 +27,43 @@ const TOLERATED_SHARE: u32 = 6;
 /// The accumulated wait at which the node is starved.
 const THRESHOLD: Duration = Duration::from_millis(250);
 
-/// The time for which it then stays slow. Slowing down ends the delays long before the peers have caught up.
-const HOLD: Duration = Duration::from_secs(15);
+/// The time after the last delay or false suspicion for which the node distrusts its timeouts. With 3 s, the slowest
+/// members can be suspected again before they have caught up.
+const LATE_HOLD: Duration = Duration::from_secs(5);
+
+/// The time for which it limits its traffic. Doing so ends the delays long before the peers have caught up.
+const TRAFFIC_HOLD: Duration = Duration::from_secs(15);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum CpuState {
+    Normal,
+    /// The delays have ended. The node trusts its timeouts again, but still limits its traffic.
+    Recovering,
+    Starved,
+}
+
+impl CpuState {
+    /// Returns true if a missing answer may only be unread. The node then probes less often, and checks no suspicions for
+    /// others.
+    pub(super) fn is_late(self) -> bool {
+        self == Self::Starved
+    }
+
+    /// Returns true if the node avoids work that grows with the size of an outage, such as fast sweeps.
+    pub(super) fn limits_traffic(self) -> bool {
+        self != Self::Normal
+    }
+
+    /// Returns the factor for the time that another member has to answer.
+    pub(super) fn timeout_factor(self) -> u32 {
+        if self.is_late() { SLOWDOWN } else { 1 }
+    }
+
+    /// Returns the factor for the time between rounds of gossip, sweeps and syncs.
+    pub(super) fn interval_factor(self) -> u32 {
+        if self.limits_traffic() { SLOWDOWN } else { 1 }
+    }
+}
 
 #[derive(Debug)]
 pub(super) struct Starvation {
@@ -37,6 +71,8 @@ pub(super) struct Starvation {
     updated_at: Instant,
     starved_since: Instant,
     starved_until: Instant,
+    recovering_until: Instant,
+    is_disabled: bool,
 }
 
 impl Starvation {
@@ -46,12 +82,18 @@ impl Starvation {
             updated_at: now,
             starved_since: now,
             starved_until: now,
+            recovering_until: now,
+            is_disabled: false,
         }
+    }
+
+    pub(super) fn disable(&mut self) {
+        self.is_disabled = true;
     }
 
     /// Records that the timers run `late`.
     pub(super) fn record_delay(&mut self, late: Duration, members: usize, now: Instant) {
-        if late < MIN_DELAY || members <= MAX_UNSLOWED_MEMBERS {
+        if self.is_disabled || late < MIN_DELAY || members <= MAX_UNSLOWED_MEMBERS {
             return;
         }
 
@@ -66,6 +108,15 @@ impl Starvation {
         self.updated_at = now;
 
         if self.excess_wait == THRESHOLD {
+            self.recovering_until = now + TRAFFIC_HOLD;
+            self.extend(now);
+        }
+    }
+
+    /// Records that a member has refuted a suspicion or has rejoined. After an overload, that shows that the peers are
+    /// still late, even if this node is not.
+    pub(super) fn record_false_suspicion(&mut self, now: Instant) {
+        if now < self.recovering_until {
             self.extend(now);
         }
     }
@@ -77,14 +128,16 @@ impl Starvation {
         if now >= self.starved_until && !is_in_break {
             self.starved_since = now;
         }
-        self.starved_until = (now + HOLD).min(self.starved_since + MAX_DURATION);
+        self.starved_until = (now + LATE_HOLD).min(self.starved_since + MAX_DURATION);
     }
 
-    pub(super) fn slowdown(&self, now: Instant) -> u32 {
+    pub(super) fn state(&self, now: Instant) -> CpuState {
         if now < self.starved_until {
-            SLOWDOWN
+            CpuState::Starved
+        } else if now < self.recovering_until {
+            CpuState::Recovering
         } else {
-            1
+            CpuState::Normal
         }
     }
 }
@@ -97,31 +150,51 @@ mod tests {
     const PERIOD: Duration = Duration::from_millis(100);
     const THROTTLED: Duration = Duration::from_millis(90);
 
-    fn slowdown_after_throttling(periods: u32, members: usize) -> u32 {
+    /// Returns the state and the time after this many throttled periods.
+    fn throttle(periods: u32, members: usize) -> (Starvation, Instant) {
         let start = crate::gossip::fixture::ClusterFixture::of([]).context().now;
         let mut starvation = Starvation::new(start);
 
         for period in 1..=periods {
             starvation.record_delay(THROTTLED, members, start + PERIOD * period);
         }
-        starvation.slowdown(start + PERIOD * periods)
+        (starvation, start + PERIOD * periods)
+    }
+
+    fn state_after(periods: u32, members: usize) -> CpuState {
+        let (starvation, now) = throttle(periods, members);
+        starvation.state(now)
     }
 
     #[test]
     fn only_lasting_throttling_slows_a_node_down() {
-        assert_eq!(slowdown_after_throttling(3, MEMBERS), 1);
-        assert_eq!(slowdown_after_throttling(10, MEMBERS), SLOWDOWN);
+        assert_eq!(state_after(3, MEMBERS), CpuState::Normal);
+        assert_eq!(state_after(10, MEMBERS), CpuState::Starved);
     }
 
     #[test]
     fn small_cluster_does_not_slow_down() {
-        assert_eq!(slowdown_after_throttling(10, MAX_UNSLOWED_MEMBERS), 1);
+        assert_eq!(state_after(10, MAX_UNSLOWED_MEMBERS), CpuState::Normal);
     }
 
     #[test]
     fn endless_starvation_has_breaks_in_which_failures_are_detected() {
-        assert_eq!(slowdown_after_throttling(290, MEMBERS), SLOWDOWN);
-        assert_eq!(slowdown_after_throttling(330, MEMBERS), 1);
-        assert_eq!(slowdown_after_throttling(370, MEMBERS), SLOWDOWN);
+        assert_eq!(state_after(290, MEMBERS), CpuState::Starved);
+        assert_eq!(state_after(330, MEMBERS), CpuState::Recovering);
+        assert_eq!(state_after(370, MEMBERS), CpuState::Starved);
+    }
+
+    #[test]
+    fn false_suspicions_prolong_only_a_recent_starvation() {
+        let (mut starvation, last_delay) = throttle(10, MEMBERS);
+        let soon = last_delay + LATE_HOLD;
+        assert_eq!(starvation.state(soon), CpuState::Recovering);
+
+        starvation.record_false_suspicion(soon);
+        assert_eq!(starvation.state(soon), CpuState::Starved);
+
+        let later = last_delay + TRAFFIC_HOLD;
+        starvation.record_false_suspicion(later);
+        assert_eq!(starvation.state(later), CpuState::Normal);
     }
 }

@@ -8,7 +8,11 @@ use std::{
 
 use rand::{RngExt as _, rngs::StdRng};
 
-use super::{identity::peer::Peer, starvation::Starvation, swim::timer::SwimTimer};
+use super::{
+    identity::peer::Peer,
+    starvation::{CpuState, Starvation},
+    swim::timer::SwimTimer,
+};
 use crate::node::NodeId;
 
 /// A timer event.
@@ -81,16 +85,15 @@ pub(super) enum TimerEvent {
 pub(super) struct SyncScheduleId(pub(super) u32);
 
 impl TimerEvent {
-    /// Returns true for the timers that pace traffic, or wait for another member's answer.
-    fn slows_when_starved(&self) -> bool {
-        matches!(
-            self,
-            Self::Swim(SwimTimer::Gossip { .. })
-                | Self::Sweep
-                | Self::ExtraProbe { .. }
-                | Self::ConfirmTimeout(_)
-                | Self::FetchRecords
-        )
+    /// Returns the factor by which a lack of CPU time lengthens this timer.
+    fn slowdown(&self, cpu: CpuState) -> u32 {
+        match self {
+            Self::Swim(SwimTimer::Gossip { .. }) | Self::Sweep | Self::FetchRecords => {
+                cpu.interval_factor()
+            }
+            Self::ExtraProbe { .. } | Self::ConfirmTimeout(_) => cpu.timeout_factor(),
+            _ => 1,
+        }
     }
 
     /// Breaks ties between timers with exactly the same deadline, lowest first. Other timers run in the order of their
@@ -191,10 +194,7 @@ impl GossipTimers {
 
     /// Schedules `tick` after `wait`.
     pub(super) fn schedule_after(&mut self, now: Instant, wait: TimerDelay, tick: TimerEvent) {
-        let mut wait = self.apply_jitter(wait);
-        if tick.slows_when_starved() {
-            wait *= self.slowdown(now);
-        }
+        let wait = self.apply_jitter(wait) * tick.slowdown(self.cpu_state(now));
         self.queue.schedule(now + wait, tick);
     }
 
@@ -292,9 +292,12 @@ impl GossipTimers {
         }
     }
 
-    /// Returns the factor by which this node slows down because it lacks CPU time.
-    pub(super) fn slowdown(&self, now: Instant) -> u32 {
-        self.starvation.slowdown(now)
+    pub(super) fn cpu_state(&self, now: Instant) -> CpuState {
+        self.starvation.state(now)
+    }
+
+    pub(super) fn starvation(&mut self) -> &mut Starvation {
+        &mut self.starvation
     }
 
     /// Returns the number of scheduled timers.

@@ -1,6 +1,7 @@
 //! Counts what ordinary events cost each member beyond its idle cost, and compares two sizes of fleet.
 
 mod fleet;
+mod overload;
 
 use std::time::Duration;
 
@@ -161,12 +162,19 @@ fn large_record_arrives_although_its_owner_is_unreachable_for_some() {
 }
 
 #[test]
-fn overload_ends_under_a_lasting_cpu_limit() {
-    let mut fleet = Fleet::grow_to(100, 0);
+fn many_leaves_at_once_raise_no_suspicion_by_gossip() {
+    let mut fleet = Fleet::grow_to(200, 0);
     fleet.world.run_for(10 * SECOND);
+    let leaving = fleet.hosts.split_off(170);
 
-    // That is about six times the work at rest.
-    let took = fleet.blip_under_cpu_limit(10);
+    let (cost, _) = measure(&mut fleet, |fleet| {
+        for host in leaving {
+            fleet.world.leave(host);
+        }
+        fleet.world.run_for(2 * SECOND);
+    });
 
-    assert!(took.is_some_and(|took| took <= 30 * SECOND), "{took:?}");
+    // Each suspicion makes five members connect to the suspect.
+    let [_, connections, _] = cost.mean;
+    assert!(connections <= 2, "{cost:?}");
 }

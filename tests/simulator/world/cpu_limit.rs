@@ -34,6 +34,12 @@ impl Simulation {
         }
     }
 
+    pub(crate) fn lift_cpu_limit(&mut self) {
+        for host in &mut self.hosts {
+            host.cpu_limit = None;
+        }
+    }
+
     /// Returns the time until which a host cannot run, if it has used its quota.
     pub(super) fn throttled_until(&mut self, host: HostIndex) -> Option<Instant> {
         let used = used(self.costs(host));

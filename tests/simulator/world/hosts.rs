@@ -95,6 +95,9 @@ impl Simulation {
         if host.has_older_gossip {
             gossip.disable_sweeps_and_relays();
         }
+        if self.ignores_starvation {
+            gossip.ignore_starvation();
+        }
         gossip.remember(&host.discovery.cached, true, self.now);
         if host.bootstrap_settings.is_some() {
             self.start_machine(node, gossip, record);

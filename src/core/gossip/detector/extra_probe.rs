@@ -96,7 +96,7 @@ pub(super) struct ExtraProbes {
     reserved_number: Option<u8>,
 }
 
-fn ping(number: u8) -> SwimMessage {
+pub(super) fn ping(number: u8) -> SwimMessage {
     SwimMessage {
         message: MessageType::Ping(number),
         updates: vec![],
@@ -269,7 +269,7 @@ impl ExtraProbes {
         match probe.stage {
             Stage::Sent => {
                 probe.stage = Stage::Retried;
-                if !context.is_starved() {
+                if !context.cpu.is_late() {
                     out.push(Action::Dial {
                         to: target.addr(),
                         request: OutboundRequest::Swim(target, ping(number)),
@@ -297,7 +297,7 @@ impl ExtraProbes {
                 let report = self.suspicion_of(&target, Evidence::Silent, context)?;
                 // A sweep probes many members, so it raises no suspicion while this node may be the one that receives
                 // nothing.
-                if !is_sweep || !(may_be_deaf(context) || context.is_starved()) {
+                if !is_sweep || !(may_be_deaf(context) || context.cpu.is_late()) {
                     out.push(Action::Suspect(report));
                 }
 

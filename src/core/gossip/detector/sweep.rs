@@ -89,7 +89,7 @@ impl VoterProbe {
 }
 
 /// Returns true if a member has been suspect for longer than the isolation timeout.
-fn is_long_suspected(peer: &Peer, context: &GossipContext<'_>) -> bool {
+pub(super) fn is_long_suspected(peer: &Peer, context: &GossipContext<'_>) -> bool {
     let MemberLiveness::Suspect { since, .. } = context.members.liveness(peer) else {
         return false;
     };
@@ -364,7 +364,9 @@ impl Sweep {
         // If all members are short of CPU time, their probes would make the voters fail. That takes a moment to show.
         let is_early =
             context.size() > MAX_PROMPTLY_CHECKING && now < self.began + period * VOTER_CHECK_DELAY;
-        if is_early || context.is_starved() {
+        // The voters are few, so they always probe each other.
+        let is_voter = voters.contains(&context.me().id);
+        if !is_voter && (is_early || context.cpu.limits_traffic()) {
             return Vec::new();
         }
 

@@ -562,6 +562,17 @@ impl GossipComponents {
         relayed
     }
 
+    /// Returns the members whose announced records arrive in `state`, as far as the rumour queue has room for them.
+    fn members_to_announce(&self, state: &SharedState) -> Vec<Peer> {
+        state
+            .records
+            .iter()
+            .filter(|record| self.members.awaits_record(record.owner(), record.stamp()))
+            .filter_map(|record| self.members.peer(&record.owner()))
+            .take(spare_rumour_capacity(self.swim.backlog()))
+            .collect()
+    }
+
     /// Merges the membership state received from a peer. Returns whether the sender was another node, this node itself,
     /// or another process that claims this node's id. The caller must then run `dispatch`.
     pub(crate) fn merge_state(
@@ -614,13 +625,14 @@ impl GossipComponents {
             Dissemination::Gossiped => self.members_to_relay(&state),
             Dissemination::LocalOnly => Vec::new(),
         };
+        let announced = self.members_to_announce(&state);
         self.store_records(std::mem::take(&mut state.records));
         if !self.members.is_proven(&sender) {
             self.link.count_refused();
             return;
         }
 
-        let mut out = Vec::new();
+        let mut out = Vec::from_iter(announced.into_iter().map(Action::BroadcastMetadata));
         let context = gossip_context!(self, now);
         // If either node has the other marked as failed, `resolve` reports a partition. It then also adds the actions
         // by which this node rejoins, if its side must yield.

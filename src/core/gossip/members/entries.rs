@@ -57,6 +57,15 @@ pub(crate) struct MemberTransition {
     pub(crate) after: MemberSnapshot,
 }
 
+impl MemberTransition {
+    /// Returns true if a member that was suspect or failed has turned out to be running all along.
+    pub(crate) fn is_refutation(&self) -> bool {
+        self.before.status != MemberStatus::Alive
+            && self.after.status == MemberStatus::Alive
+            && self.before.peer.epoch() == self.after.peer.epoch()
+    }
+}
+
 /// The result of synchronising the member table with foca.
 #[derive(Debug, Default)]
 pub(crate) struct RefreshResult {

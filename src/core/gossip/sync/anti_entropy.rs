@@ -12,7 +12,6 @@ use super::{
 use crate::{
     gossip::{
         encoding::tcp_messages::{self, EntryHash, MAX_BATCH_ENTRIES, Reply},
-        identity::peer::Peer,
         inter_component_action::Action,
         members::MemberTable,
         read_only_context::GossipContext,
@@ -273,10 +272,7 @@ impl AntiEntropy {
 
         let mut candidates = Vec::new();
         if context.members.awaits_any_record() {
-            let others = context
-                .members
-                .sample_active(1, |peer| *peer != context.me(), rng);
-            candidates.extend(others.iter().map(Peer::addr));
+            candidates.extend(context.random_peer(rng));
         }
         if let Some(addr) = self.missing.mentioned_by.take() {
             candidates.push(addr);

@@ -38,7 +38,7 @@ impl HealingPacer {
 
         let members = u32::try_from(context.members.len()).unwrap_or(u32::MAX);
         let pause = context.timing.gossip_period * 2 + PAUSE_PER_MEMBER * members;
-        *next = Some(context.now + pause * context.slowdown);
+        *next = Some(context.now + pause * context.cpu.interval_factor());
         true
     }
 }

@@ -36,7 +36,7 @@ const FIRST_RELAYING_VERSION: MinorVersion = MinorVersion { major: 0, minor: 5 }
 const MAX_WAITING: usize = 32;
 
 /// Number of waiting records at which changes of known members are left to syncs, which send each record only once.
-const MAX_WAITING_CHANGES: usize = 8;
+const MAX_WAITING_CHANGES: usize = 4;
 /// Number of gossip periods without a new record that end a series.
 const SERIES_GAP: u32 = 15;
 
@@ -162,10 +162,7 @@ impl RecordRelay {
 
         self.series = None;
         if series.records >= MIN_CHECKED_SERIES {
-            let partner = context
-                .members
-                .sample_active(1, |peer| *peer != context.me(), rng);
-            out.extend(partner.iter().map(|peer| Action::sync(peer.addr())));
+            out.extend(context.random_peer(rng).map(Action::sync));
         }
     }
 

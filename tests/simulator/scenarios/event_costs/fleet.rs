@@ -57,7 +57,10 @@ pub(super) struct Fleet {
 impl Fleet {
     /// Bootstraps three hosts, and starts the others over 20 s.
     pub(super) fn grow_to(size: u32, seed: u64) -> Self {
-        let mut world = Simulation::new(seed);
+        Self::grow_in(Simulation::new(seed), size)
+    }
+
+    pub(super) fn grow_in(mut world: Simulation, size: u32) -> Self {
         world.keyring = Some(Keyring::single(key(1)));
         world.history.is_paused = true;
         let mut fleet = Self {
