@@ -72,12 +72,16 @@ pub(super) fn request_confirmations(
 
 /// Returns the message that confirms `asker`'s suspicion, if the member is failed here. `asker` can miss the gossip about
 /// that failure in a mass failure or an outage of any length. It would otherwise get no confirmation, because nodes do
-/// not probe a member that they have marked as failed.
+/// not probe a member that they have marked as failed. For a member that has left, the answer is its leave message.
 pub(super) fn confirm_failure(
     asker: Peer,
     accused: &Peer,
     context: &GossipContext<'_>,
 ) -> Option<Action> {
+    if context.members.liveness(accused) == MemberLiveness::Left {
+        let leave = Rumour::Left(Box::new(*context.members.leave_of(&accused.id)?));
+        return Some(Action::Send(asker, SwimMessage::item(leave.encode())));
+    }
     if context.members.liveness(accused) != MemberLiveness::Failed {
         return None;
     }

@@ -3,7 +3,7 @@
 use rand::SeedableRng as _;
 
 use super::*;
-use crate::gossip::fixture::{ClusterFixture, peer};
+use crate::gossip::fixture::{ClusterFixture, peer, signed_leave};
 
 const LOCAL: u8 = 1;
 const SUSPECT: u8 = 2;
@@ -658,4 +658,20 @@ fn hostile_member_cannot_grow_accusation_table_without_limit() {
     // Only accusations of the one real member are stored, and a member has at most six accusers.
     let kept = detector.confirmations.len();
     assert!(kept <= 6, "{kept} accusations are stored");
+}
+
+#[test]
+fn member_that_has_missed_a_leave_is_sent_the_leave_message() {
+    let mut view = ClusterFixture::of([SUSPECT, WITNESS]);
+    view.members.record_leave(signed_leave(SUSPECT));
+    view.apply(MemberState::down(peer(SUSPECT)));
+
+    let answer = confirm_failure(peer(WITNESS), &peer(SUSPECT), &view.context());
+
+    let Some(Action::Send(to, message)) = answer else {
+        panic!("{answer:?}");
+    };
+    let leave = Rumour::Left(signed_leave(SUSPECT).into());
+    assert_eq!(to, peer(WITNESS));
+    assert_eq!(message.items, [leave.encode()]);
 }
