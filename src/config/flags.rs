@@ -318,7 +318,7 @@ pub const FLAGS: &[Flag] = &[
     Flag {
         name: "auto-replace",
         arity: FlagArity::Switch,
-        help: "Replace a dead Chronik host without a command, if both other servers have every message",
+        help: "Replace a dead Chronik host without a command, if both other servers have every message. Its restarts empty the schema registry",
         default: None,
         set: |flags, given| given.store_one(&mut flags.auto_replace, parse_value::parse_bool),
         show: |flags| to_strings(flags.auto_replace.then_some(true)),

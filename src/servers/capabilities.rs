@@ -154,6 +154,9 @@ pub(crate) struct ServerStart<'a> {
 
 /// Prepares the data directory once the start is certain.
 pub(crate) trait StartStep: Send {
+    /// Changes the server's command for this start alone.
+    fn configure(&self, _command: &mut std::process::Command) {}
+
     /// Returns the work that must continue beside the running server. Messages for the operator go to `notes`.
     fn run(self: Box<Self>, notes: &mut Vec<String>) -> io::Result<BoxFuture<'static, ()>>;
 }

@@ -5,10 +5,13 @@
 
 mod admin_api;
 mod default_data_dir;
+mod default_topic;
 pub(super) mod descriptor;
 mod first_copy;
+mod first_start;
 mod in_sync;
 mod join_wait;
+mod kafka_offsets;
 mod member_changes;
 mod merge_user_config;
 mod partitions;
@@ -35,7 +38,7 @@ use futures_util::future::{BoxFuture, join_all};
 use tokio::{net::TcpStream, sync::watch, time::timeout};
 
 use self::{
-    admin_api::{AdminApi, HEALTH, RAFT, REQUEST_TIMEOUT, STATUS_TIMEOUT},
+    admin_api::{AdminApi, HEALTH, KAFKA, RAFT, REQUEST_TIMEOUT, STATUS_TIMEOUT},
     member_changes::MemberChanges,
     raft_config_comparison::{ChronikMemberView, ChronikMemberViews, ChronikPeerProbe},
     server_lists::{List, ServerLists, Source},
@@ -98,11 +101,14 @@ impl Chronik {
     /// Creates a driver for the server behind `api`, whose agent advertises `own`.
     fn new(api: AdminApi, own: &Endpoints) -> Self {
         let raft_addr = RAFT.of(own).map(|(_, address)| address.to_owned());
+        let kafka_port = KAFKA
+            .of(own)
+            .and_then(|(_, address)| address.rsplit_once(':')?.1.parse().ok());
         Self {
             api,
             raft_addr,
             member_views: watch::Sender::default(),
-            lists: ServerLists::default(),
+            lists: ServerLists::new(kafka_port.unwrap_or(KAFKA.port)),
         }
     }
 
@@ -387,14 +393,18 @@ impl Chronik {
         let me = poll.identity.member.parse().unwrap_or_default();
         // With replication, each partition's leader reports the copies. Without it, a partition's only copy is on its
         // leader, which the local list names.
-        let placement = if rules.is_replicated {
-            partitions::replicated(me, &lists)
+        let mut placement = if rules.is_replicated {
+            partitions::replicated(me, &lists, |partition| servers.needs_protection(partition))
         } else {
             partitions::single_copy(
                 &servers.list(me),
                 lists.keys().map(u16::to_string).collect(),
             )
         };
+        if let Some(problem) = servers.stale_snapshot() {
+            placement.pending = Some(problem);
+        }
+
         if let Some(reason) = rules.refusal {
             return placement.without_changes(reason);
         }
@@ -587,8 +597,7 @@ impl Driver for Chronik {
             return None;
         }
 
-        let node = status.nodes.iter().find(|node| node.node_id == number)?;
-        Some(node.address.clone())
+        status.address_of(number).map(str::to_owned)
     }
 
     fn prepare_takeover<'a>(
@@ -626,10 +635,16 @@ impl Driver for Chronik {
         // No cost is reported without a list. That is safe, because the placement then reports the replication as
         // pending, which makes a maintenance turn wait.
         let me = self.member_views.borrow().local_id();
-        let List::Finished { status, .. } = self.lists.get().list(me) else {
+        let servers = self.lists.get();
+        let List::Finished { status, .. } = servers.list(me) else {
             return None;
         };
-        if partitions::is_indispensable(me, &status.partitions) {
+
+        let mut protected = status
+            .partitions
+            .iter()
+            .filter(|partition| servers.needs_protection(partition));
+        if protected.any(|partition| partitions::is_indispensable(me, partition)) {
             return Some(FEW_REPLICAS_RESTART_COST);
         }
         None

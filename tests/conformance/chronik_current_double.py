@@ -18,21 +18,27 @@ It appends to two files there:
     changes     committed changes, one per line: N adds node N and -N removes it
     events      "N elected", "N stopped", "N rebalanced", "N failed over" and "N truncated TOPIC/PARTITION"
 
-Three routes are not Chronik's. They stand in for a Kafka client, need no key, and fail with 503 and {"error": ...}:
+These routes are not Chronik's. They stand in for a Kafka client, need no key, and fail with 503 and {"error": ...}:
 
     POST /double/topics  {"names": ["a"], "partitions": 3, "replication_factor": 3}; both numbers are optional
     POST /double/write   {"topic": "a", "number": 7} writes to partition `number % partitions` with acks=all
+    POST /double/list    asks for metadata, which creates `chronik-default` if there is no topic
+    POST /double/delete  {"topic": "a"}
+    POST /double/commit  {"count": 500} commits offsets, each of which takes a Raft entry
     GET  /double/read/a  {"numbers": [7]}, sorted, from the leaders of all partitions
 
 It follows these files of lspecian/chronik-stream. Under crates/chronik-server/src: admin_api.rs, cluster_catalog.rs,
 cluster/catalog_setup.rs, cluster/broker_registration.rs, partition_rebalancer.rs, partition_failover.rs,
 isr_tracker.rs, isr_publisher.rs, produce_handler.rs, replication/replica_fetcher/fetcher.rs and tls.rs. Elsewhere:
-chronik-raft's driver.rs, chronik-common's metadata/catalog.rs, and under tests/cluster: e2e/node_removal.sh,
+chronik-raft's driver.rs and log_store.rs, chronik-protocol's handler.rs, chronik-common's metadata/catalog.rs,
+and under tests/cluster: e2e/node_removal.sh,
 e2e/tls_cluster.sh and catalog/t8_snapshot_install.sh.
 
-It does not model the Kafka protocol, TLS between nodes, SASL, the ports 10000+N and 13000+N, single-node mode,
+Of the Kafka protocol, it answers only version 1 of ListOffsets.
+It does not model TLS between nodes, SASL, the ports 10000+N and 13000+N, single-node mode,
 disaster recovery, the import of older data, retention, internal topics, or differences between versions.
-A Raft entry is the whole catalog, so a node never replays old states, founders with different files end up agreeing,
+A Raft entry is the whole catalog, so the only old state that a new node sees is the stored snapshot,
+founders with different files end up agreeing,
 and a rebalance takes one step. Elections and heartbeats are slower than the scale of the other timers.
 """
 
@@ -42,6 +48,7 @@ import os
 import queue
 import random
 import socket
+import struct
 import sys
 import threading
 import time
@@ -63,6 +70,7 @@ if (CONTROL / "period").exists():
     PERIOD = float((CONTROL / "period").read_text())
 MAX_LAG, PUBLISH_INTERVAL, FAILOVER_INTERVAL, PREFERRED_INTERVAL = PERIOD / 3, PERIOD / 6, PERIOD / 15, PERIOD * 10
 HEARTBEAT, ELECTION = 0.2, 1.0
+SNAPSHOT_EVERY = int(os.environ.get("CHRONIK_CATALOG_SNAPSHOT_EVERY", "10000"))
 NEVER = float("-inf")
 
 EMPTY_CATALOG = {"voters": [], "addresses": {}, "brokers": {}, "partitions": {}, "cursor": 0}
@@ -208,8 +216,14 @@ def execute(catalog, command, arguments):
                     partitions[f"{name}/{partition}"] = Assignment(replicas[0], 0, replicas, replicas)
             partitions = {key: partitions[key] for key in sorted(partitions, key=sort_key)}
             return catalog | {"partitions": partitions, "cursor": catalog["cursor"] + len(names)}
+        case "delete", [topic]:
+            return catalog | {"partitions": {key: it for key, it in partitions.items() if sort_key(key)[0] != topic}}
+        case "commit offsets", _:
+            return catalog
         case "assign", changes:
             for key, expected_epoch, leader, replicas, isr in changes:
+                if key not in partitions:
+                    continue
                 old = Assignment(*partitions[key])
                 if expected_epoch in (None, old.epoch):
                     replicas = replicas or old.replicas
@@ -230,6 +244,9 @@ class Raft:
         if entry == blank and os.environ.get("CHRONIK_CLUSTER_JOIN") not in ("true", "1"):
             entry = [[1, 1], EMPTY_CATALOG | {"voters": sorted(PEERS)}]
             store(self.dir / "applied", entry)
+            self.store_snapshot(*entry)
+        self.snapshot_stamp, self.snapshot_catalog = load(self.dir / "stored-snapshot", blank)
+        self.log_ends = {}
         self.append(*entry)
         self.adopt(*load(self.dir / "applied", blank))
         self.set_term(*load(self.dir / "vote", [self.stamp[0], None]))
@@ -252,7 +269,13 @@ class Raft:
         (self.dir / "applied.new").hardlink_to(self.dir / "latest")
         (self.dir / "applied.new").replace(self.dir / "applied")
         self.adopt(self.stamp, self.latest)
+        if self.applied[1] >= self.snapshot_stamp[1] + SNAPSHOT_EVERY:
+            self.store_snapshot(self.applied, self.catalog)
         LOCK.notify_all()
+
+    def store_snapshot(self, stamp, catalog):
+        self.snapshot_stamp, self.snapshot_catalog = stamp, catalog
+        store(self.dir / "stored-snapshot", [stamp, catalog])
 
     def set_term(self, term, vote=None):
         self.term, self.vote = term, vote
@@ -343,6 +366,7 @@ class Raft:
             return
         self.follow(ME)
         self.leader_since, self.matched = now(), {}
+        self.log_ends = {}
         record("events", f"{ME} elected")
         self.replicate(self.latest)
 
@@ -352,11 +376,21 @@ class Raft:
 
     def send_entry(self, node):
         matched = self.matched.get(node, 0)
-        self.send(node, "entry", stamp=self.stamp, catalog=self.latest, committed=self.applied, matched=matched)
+        if node in self.log_ends and self.log_ends[node] < self.snapshot_stamp[1]:
+            self.send_snapshot(node, matched)
+        else:
+            self.send(node, "entry", stamp=self.stamp, catalog=self.latest, committed=self.applied, matched=matched)
         self.entry_sent[node] = now()
 
-    def replicate(self, catalog):
-        self.append([self.term, self.stamp[1] + 1], catalog)
+    def send_snapshot(self, node, matched):
+        """The stored one is sent, however old, unless it lacks the node id. Later entries follow its acknowledgement."""
+        if node not in self.snapshot_catalog["voters"]:
+            self.store_snapshot(self.applied, self.catalog)
+        stamp, catalog = self.snapshot_stamp, self.snapshot_catalog
+        self.send(node, "entry", stamp=stamp, catalog=catalog, committed=stamp, matched=matched, is_snapshot=True)
+
+    def replicate(self, catalog, entries=1):
+        self.append([self.term, self.stamp[1] + entries], catalog)
         for node in self.heard_within(ELECTION):
             self.send_entry(node)
         self.commit()
@@ -372,6 +406,7 @@ class Raft:
         for node in set(before) ^ set(self.voters):
             record("changes", node if node in self.voters else -node)
             self.matched.pop(node, None)
+            self.log_ends[node] = 0
 
     def handle(self, message):
         if message["kind"] == "propose":
@@ -413,10 +448,13 @@ class Raft:
             self.leader_heard = now()
             if kind == "entry" and message["stamp"] > self.stamp:
                 self.append(message["stamp"], message["catalog"])
+                if message.get("is_snapshot"):
+                    self.store_snapshot(message["stamp"], message["catalog"])
             if self.applied != self.stamp == message["committed"]:
                 self.apply()
             self.send(sender, "ack", stamp=self.stamp, at=message["at"])
         elif kind == "ack" and self.leader == ME and sender in self.voters:
+            self.log_ends[sender] = message["stamp"][1]
             if message["stamp"] == self.stamp:
                 self.matched[sender] = self.stamp[1]
                 self.commit()
@@ -435,7 +473,8 @@ class Raft:
             # A leader that was removed keeps leading, and drops every proposal.
             if not self.settle() or ME not in self.voters:
                 return None
-            self.replicate(execute(self.catalog, command, arguments))
+            entries = arguments[0] if command == "commit offsets" else 1
+            self.replicate(execute(self.catalog, command, arguments), entries)
             if not self.settle():
                 raise Refusal("catalog command outcome unknown")
             index = self.stamp[1]
@@ -792,6 +831,16 @@ def act_as_client(path, body):
             copies = body.get("replication_factor", CONFIG["replication_factor"])
             raft.propose("create", body["names"], body.get("partitions", 3), copies)
             return {}
+        case ["list"]:
+            if not raft.partitions:
+                raft.propose("create", ["chronik-default"], 3, 1)
+            return {}
+        case ["delete"]:
+            raft.propose("delete", body["topic"])
+            return {}
+        case ["commit"]:
+            raft.propose("commit offsets", body["count"])
+            return {}
         case ["write"]:
             keys = partitions_of(body["topic"])
             key = keys[body["number"] % len(keys)]
@@ -800,6 +849,36 @@ def act_as_client(path, body):
             replies = [ask_leader(key, {"read": key}) for key in partitions_of(topic)]
             return {"numbers": sorted(number for reply in replies for number in reply["numbers"])}
     raise Refusal("unknown route")
+
+
+def serve_kafka(connection, client):
+    """The nodes send JSON. A Kafka request begins with its length."""
+    if connection.recv(1, socket.MSG_PEEK) == b"\0":
+        with connection.makefile("rb") as request:
+            response = list_offsets(request)
+        connection.sendall(struct.pack(">i", len(response)) + response)
+    else:
+        json_lines(broker.handle)(connection, client)
+
+
+def list_offsets(request):
+    def read(layout):
+        return struct.unpack(layout, request.read(struct.calcsize(layout)))
+
+    _length, api_key, version, correlation_id = read(">ihhi")
+    _client_id = request.read(*read(">h"))
+    _replica_id, topics = read(">ii")
+    assert (api_key, version, topics) == (2, 1, 1)
+
+    topic = request.read(*read(">h"))
+    (count,) = read(">i")
+    response = struct.pack(">iih", correlation_id, 1, len(topic)) + topic + struct.pack(">i", count)
+    for _ in range(count):
+        partition, timestamp = read(">iq")
+        assert timestamp == -1
+        offset = len(broker.logs.get(f"{topic.decode()}/{partition}", ()))
+        response += struct.pack(">ihqq", partition, 0, timestamp, offset)
+    return response
 
 
 class Api(BaseHTTPRequestHandler):
@@ -917,7 +996,7 @@ def run(version):
     listen(bind["raft"], json_lines(raft.handle))
     every(HEARTBEAT, raft.tick)
     if not has("hang"):
-        listen(bind["kafka"], json_lines(broker.handle))
+        listen(bind["kafka"], serve_kafka)
         host = sys.argv[sys.argv.index("--bind") + 1] if "--bind" in sys.argv else os.environ.get("CHRONIK_BIND", "")
         listen(f"{host}:{os.environ.get('CHRONIK_UNIFIED_API_PORT', 6091 + ME)}", serve_api)
         spawn(register_brokers)

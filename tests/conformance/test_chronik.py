@@ -36,9 +36,11 @@ class Double:
         cluster.agent_flags = flags
         cluster.kind.initialize = lambda: None
 
-    def bootstrap(self):
+    def bootstrap(self, *, has_default_topic=False):
         """Returns the hosts by node id, once they have a topic with messages."""
         nodes = sorted(self.cluster.bootstrap(), key=node_id)
+        if has_default_topic:
+            eventually(lambda: self.post(nodes[0], "list", {}))
         eventually(lambda: self.post(nodes[0], "topics", {"names": ["events"], "partitions": 6}))
         self.write(nodes[0])
 

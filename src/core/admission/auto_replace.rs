@@ -317,9 +317,9 @@ impl Unmet {
             Self::SurvivorDown(host) => format!("if this lasts, start both on {host}"),
             Self::Turn(_) => "the replacement begins when that turn has ended".to_owned(),
             Self::NoSuccessor => "start a new host with an agent and an empty server".to_owned(),
+            Self::Replicas(_) => "see \"A topic with one replica\" in chronik.md".to_owned(),
             Self::Version
             | Self::Voters(_)
-            | Self::Replicas(_)
             | Self::MayRun
             | Self::Unlisted
             | Self::OutOfSync { .. }

@@ -149,6 +149,10 @@ impl DataFindings<'_> {
         let message = format!("{name} holds the only copy of {data}");
         let fix = if self.placement.is_single_copy() {
             None
+        } else if self.placement.is_pinned {
+            Some(
+                "copy it to a topic with three replicas, and delete it; see \"A topic with one replica\" in chronik.md",
+            )
         } else {
             Some("give that data three replicas if it must survive the loss of the host")
         };

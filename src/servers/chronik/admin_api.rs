@@ -22,6 +22,10 @@ pub(super) const RAFT: DefaultEndpoint = DefaultEndpoint {
     names: &["raft"],
     port: 5001,
 };
+pub(super) const KAFKA: DefaultEndpoint = DefaultEndpoint {
+    names: &["kafka"],
+    port: 9092,
+};
 /// How long a poll waits for each of its three requests. The request for the list continues after that.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_millis(1_200);
 
@@ -198,6 +202,12 @@ impl AdminApi {
 }
 
 impl Status {
+    /// Returns the Raft address that the server has for node `id`.
+    pub(super) fn address_of(&self, id: u16) -> Option<&str> {
+        let node = self.nodes.iter().find(|node| node.node_id == id)?;
+        Some(&node.address)
+    }
+
     /// Returns a hash of the partitions and their leaders, which Raft keeps the same on all servers.
     pub(super) fn hash_assignments(&self) -> u64 {
         let mut hasher = DefaultHasher::new();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{
     Chronik,
-    admin_api::{AdminApi, RAFT},
+    admin_api::{AdminApi, KAFKA, RAFT},
     default_data_dir, merge_user_config,
     replacement_settings::LEADER_REBALANCE,
     start_guard::ChronikStartGuard,
@@ -40,10 +40,7 @@ pub(in crate::servers) static DESCRIPTOR: Descriptor<Url> = Descriptor {
 const FACTS: ServerKindProperties = ServerKindProperties {
     endpoints: &[
         RAFT,
-        DefaultEndpoint {
-            names: &["kafka"],
-            port: 9092,
-        },
+        KAFKA,
         DefaultEndpoint {
             names: &["wal"],
             port: 9291,

@@ -4,8 +4,7 @@
 //! meanwhile, the partition can fail over to the new server, and the last complete copy is truncated to match. Without the
 //! new server there is no quorum, and so no failover. A marker file keeps the rule in force across a power cut.
 //!
-//! The first process of a new server also counts no voters at its start. If it led the cluster at its next count, it would
-//! reassign partitions to itself. It is therefore restarted as soon as it has the voter list.
+//! The watch begins with the second process; see `first_start`.
 //!
 //! No API shows that a storage error has stopped a server's Raft. The measurement therefore ends with a pause of the new
 //! server, in which the other two must keep a leader by themselves.
@@ -14,16 +13,21 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fs, io,
     path::PathBuf,
+    process::Command,
     time::{Duration, Instant},
 };
 
 use futures_util::future::{BoxFuture, join_all};
 use tokio::{sync::watch, time::sleep};
 
-use super::admin_api::{AdminApi, STATUS_TIMEOUT, Status, pause_after};
+use super::{
+    admin_api::{AdminApi, STATUS_TIMEOUT, Status, pause_after},
+    default_topic,
+    first_start::{FirstStart, RESTARTING},
+};
 use crate::{
     os::{atomic_file, clock::now},
-    servers::{capabilities::StartStep, driver::PROBE_TIMEOUT},
+    servers::capabilities::StartStep,
 };
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -40,18 +44,14 @@ const JOINED: &str = "joined\n";
 pub(super) const MEASURED: &str = "measured\n";
 pub(super) const PAUSING: &str =
     "the new server pauses for a few seconds, to check that the others have a quorum without it";
-const RECOUNT: &str = "it has joined, and must restart once, or it could reassign all partitions";
 
 /// Watches the other servers while the new one makes its first copy.
 pub(super) struct FirstCopy {
-    pub(super) me: u16,
+    pub(super) start: FirstStart,
     /// True if the server has no data.
     pub(super) is_empty: bool,
-    pub(super) local: AdminApi,
     pub(super) peers: BTreeMap<u16, AdminApi>,
     pub(super) marker: PathBuf,
-    /// Receives the reason why the server must stop.
-    pub(super) objection: watch::Sender<Option<String>>,
 }
 
 /// Times the availability of the other servers.
@@ -80,6 +80,12 @@ pub(super) fn danger(id: u16) -> String {
 }
 
 impl StartStep for FirstCopy {
+    fn configure(&self, command: &mut Command) {
+        if self.is_empty || !self.has_voter_list() {
+            self.start.configure(command);
+        }
+    }
+
     fn run(self: Box<Self>, _: &mut Vec<String>) -> io::Result<BoxFuture<'static, ()>> {
         if !self.is_empty {
             return Ok(Box::pin(self.watch()));
@@ -94,16 +100,15 @@ impl StartStep for FirstCopy {
 }
 
 impl FirstCopy {
+    /// An earlier process may have ended before it joined, so data alone does not show that there is a list.
+    fn has_voter_list(&self) -> bool {
+        fs::read_to_string(&self.marker).is_ok_and(|text| text == JOINED)
+    }
+
     async fn watch(self) {
-        // An earlier process may have ended before it joined, so data alone does not show that there is a list.
-        let has_list = fs::read_to_string(&self.marker).is_ok_and(|text| text == JOINED);
-        if !has_list {
-            while !self.has_joined().await {
-                sleep(CHECK_INTERVAL).await;
-            }
-            // This gives the server time to store the list.
-            sleep(CHECK_INTERVAL).await;
-            self.finish_stage(JOINED, RECOUNT);
+        if !self.has_voter_list() {
+            self.start.await_join().await;
+            self.finish_stage(JOINED, RESTARTING);
             return;
         }
 
@@ -119,7 +124,7 @@ impl FirstCopy {
                 fs::remove_file(&self.marker).ok();
             }
             Outcome::Stop(id) => {
-                self.objection.send_replace(Some(danger(id)));
+                self.start.objection.send_replace(Some(danger(id)));
             }
         }
     }
@@ -131,12 +136,7 @@ impl FirstCopy {
             Ok(()) => reason.to_owned(),
             Err(error) => format!("{reason}; cannot write {}: {error}", self.marker.display()),
         };
-        self.objection.send_replace(Some(objection));
-    }
-
-    async fn has_joined(&self) -> bool {
-        let health = self.local.health(PROBE_TIMEOUT).await;
-        health.is_ok_and(|view| view.voters.contains(&self.me))
+        self.start.objection.send_replace(Some(objection));
     }
 
     /// A server among `leaderless` answers, but its Raft is cut off, so it counts as down.
@@ -149,7 +149,7 @@ impl FirstCopy {
                 .map(async |(id, peer)| peer.identify(*id).await.is_err().then_some(*id));
             let silent = join_all(probes).await.into_iter().flatten().next();
             let down = silent.or_else(|| leaderless.borrow().first().copied());
-            let has_joined = self.has_joined().await;
+            let has_joined = self.start.has_joined().await;
 
             if let Some(outcome) = timers.observe(down, has_joined, now()) {
                 return outcome;
@@ -177,13 +177,16 @@ impl FirstCopy {
 
                 for partition in &status.partitions {
                     let mut lags = partition.replica_lag.iter();
-                    let has_no_lag = lags.any(|lag| lag.node_id == self.me && lag.lag == 0);
+                    let has_no_lag = lags.any(|lag| lag.node_id == self.start.me && lag.lag == 0);
                     if partition.leader == Some(*id) && has_no_lag {
                         copied.insert(partition.name());
                     }
                 }
 
-                let mut partitions = status.partitions.iter();
+                let mut partitions = status
+                    .partitions
+                    .iter()
+                    .filter(|partition| default_topic::sole_holder(partition).is_none());
                 if partitions.all(|partition| copied.contains(&partition.name())) {
                     return;
                 }

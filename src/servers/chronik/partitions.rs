@@ -63,7 +63,11 @@ pub(super) fn single_copy(list: &List, members: BTreeSet<String>) -> Placement {
 ///
 /// `lists` has an entry for every member. The placement is marked as unfinished if the local list is missing, or the
 /// in-sync replicas of some partition are unknown.
-pub(super) fn replicated(me: u16, lists: &BTreeMap<u16, List>) -> Placement {
+pub(super) fn replicated(
+    me: u16,
+    lists: &BTreeMap<u16, List>,
+    needs_protection: impl Fn(&Partition) -> bool,
+) -> Placement {
     // `pinned` says that Chronik finds data by node id, and reassigns all of it when the number of members changes.
     // `unfinished` says that any member may hold data that the placement does not show.
     let members = || lists.keys().map(u16::to_string).collect();
@@ -81,6 +85,10 @@ pub(super) fn replicated(me: u16, lists: &BTreeMap<u16, List>) -> Placement {
     let mut lag_reason = None;
     let mut unknown_reason = None;
     for partition in &status.partitions {
+        if !needs_protection(partition) {
+            continue;
+        }
+
         let in_sync = match in_sync_replicas(partition, lists) {
             Ok(in_sync) => in_sync,
             Err(reason) => {
@@ -113,11 +121,9 @@ pub(super) fn replicated(me: u16, lists: &BTreeMap<u16, List>) -> Placement {
     }
 }
 
-/// Returns true if node `id` has a replica of a partition that takes no writes without it, even if all others are in sync.
-pub(super) fn is_indispensable(id: u16, partitions: &[Partition]) -> bool {
-    partitions.iter().any(|partition| {
-        partition.replicas.contains(&id) && partition.replicas.len() <= MIN_IN_SYNC
-    })
+/// Returns true if `partition` takes no writes without node `id`, even if all other replicas are in sync.
+pub(super) fn is_indispensable(id: u16, partition: &Partition) -> bool {
+    partition.replicas.contains(&id) && partition.replicas.len() <= MIN_IN_SYNC
 }
 
 /// Returns the replicas that the partition's leader reports as in sync, or says why they are unknown.
@@ -253,6 +259,7 @@ mod tests {
             let placement = replicated(
                 1,
                 &[(1, local.clone()), (2, of_leader), (3, local.clone())].into(),
+                |_| true,
             );
             assert_eq!(placement.groups.first().map(|it| it.current.len()), current);
             assert_eq!(placement.pending.as_deref(), pending);
@@ -266,7 +273,7 @@ mod tests {
             Vec::from_iter((0..30_000).map(|at| partition(at, Some(1), &[1, 2, 3])));
         partitions[29_999].isr = vec![1];
 
-        let placement = replicated(1, &[(1, finished(partitions))].into());
+        let placement = replicated(1, &[(1, finished(partitions))].into(), |_| true);
         assert_eq!(placement.groups.len(), MAX_NAMED + 2);
         assert_eq!(
             placement.groups.iter().map(|it| it.current.len()).min(),

@@ -9,7 +9,8 @@ use std::{
 use tokio::{sync::watch, task::JoinSet, time::timeout};
 
 use super::{
-    admin_api::{AdminApi, STATUS_TIMEOUT, Status, pause_after},
+    admin_api::{AdminApi, Partition, STATUS_TIMEOUT, Status, pause_after},
+    default_topic::{self, EmptyPartitions, Observation},
     in_sync::InSyncTracker,
     versions::{Behaviour, ClusterRules},
 };
@@ -22,8 +23,10 @@ use crate::{
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The latest replies of each server, and the requests in progress.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct ServerLists {
+    /// The local server's port, which the others are assumed to use too.
+    kafka_port: u16,
     servers: watch::Sender<Servers>,
     requests: watch::Sender<JoinSet<()>>,
 }
@@ -41,6 +44,7 @@ struct Server {
     /// The earliest time for the next request.
     due: Option<Instant>,
     in_sync: InSyncTracker,
+    default_topic: EmptyPartitions,
     /// The API at which it was last asked, if it is a peer.
     peer: Option<AdminApi>,
     /// Its latest view, and the time of the first of the consecutive lists that showed it.
@@ -92,6 +96,14 @@ struct Reply {
 }
 
 impl ServerLists {
+    pub(super) fn new(kafka_port: u16) -> Self {
+        Self {
+            kafka_port,
+            servers: watch::Sender::default(),
+            requests: watch::Sender::default(),
+        }
+    }
+
     pub(super) fn get(&self) -> watch::Ref<'_, Servers> {
         self.servers.borrow()
     }
@@ -169,13 +181,22 @@ impl ServerLists {
         });
 
         let servers = self.servers.clone();
+        let kafka_port = self.kafka_port;
         self.requests.send_modify(|requests| {
             // Reap the finished requests.
             while requests.try_join_next().is_some() {}
             requests.spawn(async move {
                 let reply = source.query(id).await;
+                let observation = source
+                    .observe_default_topic(id, &reply.list, kafka_port)
+                    .await;
+
                 servers.send_modify(|servers| {
-                    servers.0.entry(id).or_default().record(id, reply, now())
+                    let server = servers.0.entry(id).or_default();
+                    server
+                        .default_topic
+                        .observe(observation, reply.pause, now());
+                    server.record(id, reply, now());
                 });
             });
         });
@@ -204,6 +225,29 @@ impl Servers {
 
     pub(super) fn is_stalled(&self, id: u16) -> bool {
         self.0.get(&id).is_some_and(|server| server.is_stalled)
+    }
+
+    /// Returns false for a partition of `chronik-default` that is known to be empty.
+    pub(super) fn needs_protection(&self, partition: &Partition) -> bool {
+        let holder = default_topic::sole_holder(partition).and_then(|id| self.0.get(&id));
+        !holder.is_some_and(|server| server.default_topic.contains(partition))
+    }
+
+    /// Describes a stalled server that hears the leader, but replies to another address. See `first_start`.
+    pub(super) fn stale_snapshot(&self) -> Option<String> {
+        let mut stalled = self.0.iter().filter(|(_, server)| server.is_stalled);
+
+        stalled.find_map(|(id, server)| {
+            let status = server.status()?;
+            let leader = status.leader_id?;
+            let used = status.address_of(leader)?;
+            let current = self.0.get(&leader)?.status()?.address_of(leader)?;
+
+            (used != current).then(|| format!(
+                "node {id} cannot catch up, because it replies to its leader at {used} instead of \
+                 {current}; waiting does not help, so follow \"A stale snapshot\" in chronik.md"
+            ))
+        })
     }
 
     fn is_request_running(&self, id: u16) -> bool {
@@ -254,6 +298,13 @@ impl RaftView {
 }
 
 impl Server {
+    fn status(&self) -> Option<&Status> {
+        match &self.list {
+            List::Finished { status, .. } => Some(status),
+            List::Unknown | List::Absent | List::Failed(_) => None,
+        }
+    }
+
     /// Stores the result of a request to this server, which is node `id`. A successful list also updates the confirmed
     /// in-sync replicas, and the server's view.
     fn record(&mut self, id: u16, reply: Reply, now: Instant) {
@@ -342,11 +393,21 @@ impl Server {
 }
 
 impl Source {
+    async fn observe_default_topic(&self, id: u16, list: &List, kafka_port: u16) -> Observation {
+        let (Self::Local(api) | Self::Peer(api)) = self;
+
+        match list {
+            List::Finished { status, .. } => default_topic::ask(id, status, api, kafka_port).await,
+            List::Absent => Observation::Absent,
+            List::Unknown | List::Failed(_) => Observation::Unknown,
+        }
+    }
+
     /// Reads the list of the server with node id `id`. A peer is first asked for its id and its version, and its list
     /// is read only if that version replicates, because only then does it show the in-sync replicas.
-    async fn query(self, id: u16) -> Reply {
+    async fn query(&self, id: u16) -> Reply {
         let peer = match self {
-            Self::Local(api) => return read_list(&api).await,
+            Self::Local(api) => return read_list(api).await,
             Self::Peer(peer) => peer,
         };
 

@@ -18,8 +18,9 @@ use futures_util::future::{BoxFuture, join_all};
 use tokio::sync::watch;
 
 use super::{
-    admin_api::{AdminApi, Partition, STATUS_TIMEOUT, Status},
+    admin_api::{AdminApi, Partition, RAFT, STATUS_TIMEOUT, Status},
     first_copy::{self, FirstCopy},
+    first_start::FirstStart,
     join_wait::JoinWait,
     replacement_settings,
     topic_store::{self, TopicStore},
@@ -183,6 +184,10 @@ impl ChronikStartGuard {
 
         let is_enforced = start.has_auto_replace && peers.len() == 2;
         if !is_enforced {
+            // In a cluster of two, the restart would suspend the quorum.
+            if start.is_joining && peers.len() >= 2 {
+                return Ok(Some(Box::new(self.first_start(start))));
+            }
             return Ok(Some(Box::new(RemoveMarker(marker))));
         }
 
@@ -208,13 +213,21 @@ impl ChronikStartGuard {
 
         let others = self.other_voters(start).into_iter();
         Ok(Some(Box::new(FirstCopy {
-            me: start.me,
+            start: self.first_start(start),
             is_empty: start.is_joining,
-            local: self.api.clone(),
             peers: others.filter_map(|(id, api)| Some((id, api?))).collect(),
             marker,
-            objection: self.objection.clone(),
         })))
+    }
+
+    fn first_start(&self, start: &ServerStart<'_>) -> FirstStart {
+        let endpoint = start.voters.get(&start.me).and_then(|own| RAFT.of(own));
+        FirstStart {
+            me: start.me,
+            raft_addr: endpoint.map(|(_, address)| address.to_owned()),
+            local: self.api.clone(),
+            objection: self.objection.clone(),
+        }
     }
 
     /// Holds back an empty server that could become the leader of a partition, whose followers would then truncate

@@ -238,11 +238,14 @@ pub(super) async fn peers(
 pub(super) fn finish(
     server: &LocalServer,
     step: Option<Box<dyn StartStep>>,
+    command: &mut std::process::Command,
     waiting: &mut WaitProgress<'_, '_>,
 ) -> Result<Option<BoxFuture<'static, ()>>, ExecError> {
     let Some(step) = step else {
         return Ok(None);
     };
+
+    step.configure(command);
 
     let mut notes = Vec::new();
     let result = step.run(&mut notes);
