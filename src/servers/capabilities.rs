@@ -59,7 +59,12 @@ pub(crate) trait PeerInspection: Debug + Send + Sync {
     ) -> BoxFuture<'a, Option<(String, Vec<ServerMember>)>>;
 
     /// Returns the identity of the server at the client port `address`. That may be a stranger's, so no password is sent.
-    fn identity_at<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Option<Identity>>;
+    /// A server that requires one is identified only by the `known` ids.
+    fn identity_at<'a>(
+        &'a self,
+        address: &'a str,
+        known: &'a [chronik_core::bootstrap::ServerId],
+    ) -> BoxFuture<'a, Option<Identity>>;
 
     /// Returns true if the server of `voter` accepts the connection, but no TLS session with `files`.
     fn rejects_certificate<'a>(

@@ -149,7 +149,19 @@ async fn ask_client_port(address: &str, config: &Config, snapshot: &Snapshot) ->
 async fn ask_for_identity(address: &str, config: &Config, snapshot: &Snapshot) -> Option<Reply> {
     let server = config.server.as_ref()?;
     let peers = server.peer_inspection(&config.server_tls)?;
-    let identity = timeout(ANSWER_TIMEOUT, peers.identity_at(address))
+    let local = snapshot
+        .founding
+        .server
+        .iter()
+        .map(|server| &server.report.server_id);
+    let known: Vec<_> = snapshot
+        .founding
+        .holders
+        .keys()
+        .chain(local)
+        .cloned()
+        .collect();
+    let identity = timeout(ANSWER_TIMEOUT, peers.identity_at(address, &known))
         .await
         .ok()??;
 

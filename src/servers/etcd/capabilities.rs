@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 
-use chronik_core::node::Endpoints;
+use chronik_core::{bootstrap::ServerId, node::Endpoints};
 use chronik_rules::planner::{HashRequest, Hashes};
 use futures_util::future::BoxFuture;
 
@@ -10,10 +10,12 @@ use super::{
     PEER,
     authenticated_client::Session,
     hashes::EtcdHashes,
-    local_member::READ_TIMEOUT,
+    local_member::{METRICS, READ_TIMEOUT},
     merge_user_config,
     messages::{Empty, STATUS, Status},
-    peer_scheme, restore, shared_port, stored_members,
+    peer_scheme, restore, shared_port,
+    status_from_metrics::Metrics,
+    stored_members,
 };
 use crate::servers::{
     capabilities::{ManagedTls, PeerInspection, PeerSchemes, StartingMember},
@@ -45,17 +47,31 @@ impl PeerInspection for EtcdAccess {
         })
     }
 
-    fn identity_at<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Option<Identity>> {
+    fn identity_at<'a>(
+        &'a self,
+        address: &'a str,
+        known: &'a [ServerId],
+    ) -> BoxFuture<'a, Option<Identity>> {
         Box::pin(async move {
             let url = Url {
                 is_secure: self.url.is_secure || self.tls.cert.is_some(),
                 ..Url::of_port(address).ok()?
             };
             let session = Session::new(Client::new(url, self.tls.clone()));
-            let status: Status = Box::pin(session.send(STATUS, &Empty {}, READ_TIMEOUT))
+            let status: Result<Status, _> =
+                Box::pin(session.send(STATUS, &Empty {}, READ_TIMEOUT)).await;
+            if let Ok(status) = status {
+                return status.header.identity();
+            }
+
+            let text = Box::pin(session.client.get_prefix(METRICS, READ_TIMEOUT))
                 .await
                 .ok()?;
-            status.header.identity()
+            let metrics = Metrics::parse(&String::from_utf8_lossy(&text))?;
+            Some(Identity {
+                group: metrics.cluster(known)?,
+                member: metrics.member,
+            })
         })
     }
 
