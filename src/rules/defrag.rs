@@ -289,7 +289,9 @@ impl Defragmenter {
             until: Until::Released,
         };
         // If the quorum depends on this server (`is_server_needed`), a grant that has not been used yet is given back.
-        turn.request(request, is_server_needed, now);
+        // That protects no write while this database is full.
+        let is_full = self.has_room() == Some(false);
+        turn.request(request, is_server_needed && !is_full, now);
     }
 
     pub fn wants_turn(&self) -> bool {

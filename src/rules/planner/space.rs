@@ -6,6 +6,7 @@ use std::{
 };
 
 use chronik_core::{
+    bootstrap::ServerId,
     membership::{Member, ReservedTag},
     node::NodeId,
     problem_code::Code,
@@ -61,19 +62,32 @@ pub fn is_defragmenting(agent: &Member) -> bool {
     agent.status.is_active() && code.map(Code::named) == Some(Code::Defragmenting)
 }
 
-/// Returns true if writes are refused although every member reports that it has room.
+/// Returns true if a member is down for another reason than a defragmentation.
+pub(super) fn is_down(id: &ServerId, observer: Observer<'_>) -> bool {
+    let inputs = observer.inputs;
+    let agent = inputs
+        .server
+        .members
+        .get(id)
+        .and_then(|member| inputs.agent_of(member));
+
+    observer.progress.state(id) == MemberState::Down && !agent.is_some_and(is_defragmenting)
+}
+
+/// Returns true if writes are refused although every running member reports that it has room.
 ///
-/// Any member that is full raises the alarm again at the next write, even a learner.
+/// Any member that is full raises the alarm again at the next write, even a learner. One that is down does so
+/// when it returns, and is then defragmented.
 pub(super) fn may_clear_alarm(observer: Observer<'_>, disabled: Option<Safeguard>) -> bool {
     if !matches!(observer.evidence.writes, WriteCheck::Refused { .. }) {
         return false;
     }
 
     let counts_learners = disabled != Some(Safeguard::SpareRoom);
-    let members = observer.inputs.server.members.values();
+    let members = observer.inputs.server.members.iter();
     members
-        .filter(|member| member.is_voter || counts_learners)
-        .all(|member| {
+        .filter(|(id, member)| (member.is_voter || counts_learners) && !is_down(id, observer))
+        .all(|(_, member)| {
             let host = member.node.and_then(|node| observer.host(node));
             host.is_some_and(|host| host.has_room == Some(true))
         })

@@ -17,7 +17,7 @@ use super::{
     intent,
     observation::Observer,
     restart_rule::{self, RestartDanger},
-    space::is_defragmenting,
+    space::{is_defragmenting, is_down},
 };
 
 /// Why a host does not get its turn now.
@@ -164,6 +164,10 @@ impl TurnGuard<'_> {
             return Err(Obstacle::NoQuorum);
         }
 
+        if purpose == Purpose::Defragment && self.may_pause_quorum(node) {
+            remaining.quorum -= 1;
+        }
+
         // Each condition rules out more voters, and those that are left must still form a quorum.
         remaining
             .require(|_, voter| {
@@ -210,6 +214,23 @@ impl TurnGuard<'_> {
             return Err(Obstacle::ChangeDue);
         }
         Ok(working)
+    }
+
+    /// Returns true if the full database of `node` stops all writes while a voter is down. Waiting for that voter would
+    /// prolong the outage, whereas the pause only delays reads.
+    fn may_pause_quorum(&self, node: NodeId) -> bool {
+        let refuses_writes = matches!(self.observer.evidence.writes, WriteCheck::Refused { .. });
+        let is_full = self
+            .observer
+            .host(node)
+            .is_some_and(|host| host.has_room == Some(false));
+
+        refuses_writes
+            && is_full
+            && self
+                .observation
+                .voters()
+                .any(|(id, _)| is_down(id, self.observer))
     }
 
     /// Returns true if `member` may stop during the turn of `holder`. A restart may stop every server on its host.

@@ -96,6 +96,31 @@ fn alarm_is_cleared_once_the_spare_has_room_too() {
     });
 }
 
+#[test]
+fn dead_host_does_not_keep_a_compacted_database_read_only() {
+    for (spares, dead) in [(0, LEADER), (0, FOLLOWER), (1, SPARE)] {
+        check(&Setup::etcd(3, spares), |run| {
+            run.inject(FaultKind::HostLoss, dead, FOREVER);
+            run.store_data(QUOTA);
+            run.compact(QUOTA / 20);
+
+            run.expect_within(90 * SECOND, "a write is accepted", |run| run.store_data(1))
+        });
+    }
+}
+
+#[test]
+fn nearly_full_database_is_no_reason_to_pause_the_quorum() {
+    assert_passes_only_with(Safeguard::TurnTolerance, &Setup::etcd(3, 0), |run| {
+        run.inject(FaultKind::HostLoss, OTHER_FOLLOWER, FOREVER);
+        run.store_data(QUOTA / 100 * 95);
+        run.compact(QUOTA / 20);
+        run.run_for(60 * SECOND);
+
+        ensure_eq(run.space(FOLLOWER).attempts, 0, "defragmentations")
+    });
+}
+
 /// No defragmentation may begin during a snapshot or without disk space. A failed one is retried after 30 s, 60 s and
 /// 120 s, so at most three attempts fit into 150 s.
 #[test]

@@ -10,6 +10,14 @@ use crate::world::HostIndex;
 pub(crate) const QUOTA: u64 = 2_000_000_000;
 const DEFRAG_TIME: Duration = Duration::from_secs(4);
 
+/// The faults during which a member applies no write, and so raises no alarm.
+const OUTAGES: [FaultKind; 4] = [
+    FaultKind::HostLoss,
+    FaultKind::Isolation,
+    FaultKind::PowerCut,
+    FaultKind::ServerStop,
+];
+
 /// One host's database. It is modelled only once a scenario has stored data.
 #[derive(Default)]
 pub(crate) struct Space {
@@ -79,11 +87,12 @@ impl Deployment {
                 .raft
                 .configuration()
                 .values()
+                .filter(|it| !self.suffers(it.host, &OUTAGES))
                 .any(|it| self.hosts[it.host].space.database.file_bytes >= QUOTA)
             {
                 self.violate(
                     Property::SafeDefrag,
-                    "the alarm was cleared although a member is full",
+                    "the alarm was cleared although a running member is full",
                 );
             }
         }
