@@ -72,7 +72,7 @@ pub(super) fn scope(config: &Config, snapshot: &Snapshot) -> Option<String> {
     Some(digest(&places.join("\n")))
 }
 
-fn connect(config: &Config, spec: &Spec) -> Result<Box<dyn Discover>, String> {
+pub(super) fn connect(config: &Config, spec: &Spec) -> Result<Box<dyn Discover>, String> {
     let provider = spec
         .connect(DEFAULT_GOSSIP_PORT)
         .map_err(|error| error.to_string())?;

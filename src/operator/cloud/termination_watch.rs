@@ -110,16 +110,40 @@ impl OwnCloud {
     }
 
     /// Asks the cloud about `instances`. They and the result have the prefix `PROVIDER:`.
-    async fn presence(&self, instances: &[String]) -> Result<BTreeMap<String, Presence>, String> {
+    async fn presence(
+        &self,
+        instances: &[String],
+        config: &Config,
+    ) -> Result<BTreeMap<String, Presence>, String> {
         let ids: Vec<_> = instances
             .iter()
             .filter_map(|instance| Some(instance.split_once(':')?.1.to_owned()))
             .collect();
-        let found = self
+        let mut found = self
             .provider
             .presence(&ids)
             .await
             .map_err(|error| error.message)?;
+
+        // Such a provider sees only its own namespace, so the others must lack the instance too.
+        if !self.provider.confirms_termination() {
+            let others = config
+                .retry_join
+                .iter()
+                .filter(|spec| spec.provider() == self.name && spec.to_string() != self.spec);
+            for spec in others {
+                let provider = inventory::connect(config, spec)?;
+                let there = provider
+                    .presence(&ids)
+                    .await
+                    .map_err(|error| error.message)?;
+                found.extend(
+                    there
+                        .into_iter()
+                        .filter(|(_, presence)| *presence != Presence::Gone),
+                );
+            }
+        }
 
         Ok(found
             .into_iter()
@@ -161,7 +185,8 @@ pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) -> Infallib
         if !due.is_empty()
             && let Some(cloud) = &cloud
         {
-            let response = cloud.presence(&due).await;
+            let config = configuration.now().config.clone();
+            let response = cloud.presence(&due, &config).await;
             if !was_failing && let Err(error) = &response {
                 tracing::warn!(
                     error,
