@@ -134,6 +134,8 @@ codes! {
         "Check that a majority of the servers can reach each other";
     OldClusterRunning = "old_cluster_running", "A server still runs in a cluster that a recovery has replaced",
         "Stop that server now, and keep its data";
+    OldDataKept = "old_data_kept", "Data that was moved aside still takes space on this host",
+        "Delete it when you are sure that the cluster has all that you need";
     OldPeerAddress = "old_peer_address", "A Chronik server still has the old address of another, and cannot restart in a turn now",
         "See [A new address](../servers/chronik.md#a-new-address)";
     OnlyCopy = "only_copy", "A member stays because it may hold the only copy of some data",

@@ -14,6 +14,9 @@ use crate::{
 
 const INTERVAL: Duration = Duration::from_secs(10);
 
+/// The note about old data returns with the remaining copies.
+const MAX_NAMED_COPIES: usize = 10;
+
 /// Publishes this host's notes, volumes and settings for the status. Repeats that after each reload, when `start_error`
 /// changes and, on a host with `--server`, at intervals. Only such a host has its volumes measured.
 pub(crate) async fn watch(handle: Handle, mut configuration: LiveConfig) {
@@ -32,6 +35,13 @@ pub(crate) async fn watch(handle: Handle, mut configuration: LiveConfig) {
             .map(|report| report.volumes.clone());
         let copies = handle.operator.space.launcher().old_copies.clone();
 
+        // Only an `exec` that keeps reporting would notice a deletion.
+        let old_data = if reported.is_some() {
+            old_data_note(config.node_name.as_str(), &copies)
+        } else {
+            None
+        };
+
         let checked = tokio::task::spawn_blocking(move || {
             let volumes = if config.server.is_some() {
                 measure(&config, reported)
@@ -41,6 +51,7 @@ pub(crate) async fn watch(handle: Handle, mut configuration: LiveConfig) {
             (check(&config, is_rejected, &volumes, &copies), volumes)
         });
         let (mut notes, volumes) = checked.await.unwrap_or_default();
+        notes.extend(old_data);
 
         for error in start_errors.borrow_and_update().iter() {
             let me = Some(active.config.node_name.as_str());
@@ -152,6 +163,26 @@ fn nearly_full(me: Option<&str>, volumes: &[VolumeSpace], copies: &OldCopies) ->
         fix = "grow the volume, or free space by deleting the copies that you do not need";
     }
     Some(Problem::note(Code::DiskNearlyFull, me, message).with_fix(fix))
+}
+
+/// Returns a note with the size of the data that was moved aside, and the command that deletes the oldest copies.
+fn old_data_note(me: &str, copies: &OldCopies) -> Option<Problem> {
+    if copies.is_empty() {
+        return None;
+    }
+
+    let mebibytes = copies
+        .values()
+        .fold(0, |sum, bytes| bytes.saturating_add(sum))
+        .div_ceil(1 << 20);
+    let message = format!(
+        "{me} keeps {mebibytes} MiB of old data, which may have writes that the cluster lacks"
+    );
+
+    let oldest = copies.keys().take(MAX_NAMED_COPIES).map(String::as_str);
+    let paths = shlex::try_join(oldest).ok()?;
+    let fix = format!("when you are sure that you need none of it, run `rm -r -- {paths}` on {me}");
+    Some(Problem::note(Code::OldDataKept, Some(me), message).with_fix(fix))
 }
 
 /// Returns a note if the agent is a system service that takes orders from every user. A pod has no other users, and an

@@ -87,7 +87,7 @@ pub(super) async fn watch(server: &LocalServer, api: &ApiFlags) -> Defragmentati
 }
 
 /// Measures the volumes, and prepares a defragmentation if `tool` can make one. With `lists_files`, also measures the
-/// data, and on a nearly full volume the copies that were moved aside, whose deletion would free space. Blocks.
+/// data, and the copies that were moved aside. Blocks.
 fn inspect(
     tool: Option<&dyn Defrag>,
     command: &[OsString],
@@ -106,9 +106,7 @@ fn inspect(
     // The agent takes the first volume for the data's, so the list ends at one that cannot be measured.
     report.volumes = all(dirs).map_while(|dir| VolumeSpace::of(dir)).collect();
     if lists_files {
-        if report.volumes.iter().any(VolumeSpace::is_nearly_full) {
-            report.old_copies = Some(old_copies(dirs));
-        }
+        report.old_copies = Some(old_copies(dirs));
         report.stored_bytes = Some(all(dirs).map(|dir| data_archive::data_bytes(dir)).sum());
     }
     (report, job)
