@@ -60,6 +60,7 @@
 //! time and show what breaks.
 
 mod absence_timers;
+mod address_order;
 mod auto_replace;
 mod candidate;
 mod decider;

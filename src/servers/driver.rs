@@ -382,6 +382,10 @@ pub trait Driver: fmt::Debug + Send + Sync {
         false
     }
 
+    /// Receives, before each poll, the id of the data that this host has last reported.
+    #[doc(hidden)]
+    fn observe_local_id(&self, _id: Option<&ServerId>) {}
+
     /// Receives, after each poll, the numbers of the members for which the local server has an old address.
     #[doc(hidden)]
     fn observe_moved_peers(&self, _numbers: &[u16]) {}

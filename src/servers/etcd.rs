@@ -24,6 +24,7 @@ mod peer_scheme;
 #[cfg(all(feature = "tls", feature = "backup"))]
 pub(super) mod plain_settings;
 mod progress;
+mod raft_index;
 mod restore;
 mod restore_tools;
 mod shared_port;
@@ -93,6 +94,27 @@ const CAPABILITIES: admission::ReconfigCapabilities = admission::ReconfigCapabil
 /// The space that etcd preallocates for its write-ahead log: the current segment and the next.
 const WAL_BYTES: u64 = 2 * 64_000_000;
 
+/// Returns `address`, with a zero before its port if a member is still listed there.
+///
+/// etcd refuses a URL that another member has, so members that have exchanged addresses would block each other. It
+/// compares only the text. The other spelling works just as well, and a later update replaces it.
+fn unused_spelling(address: &str, poll: &ServerPollResult) -> String {
+    let is_listed = |text: &str| {
+        let mut listed = poll.members.iter().flat_map(|member| &member.addresses);
+        listed.any(|other| other == text)
+    };
+    let Some((host, port)) = address.rsplit_once(':') else {
+        return address.to_owned();
+    };
+
+    let alias = format!("{host}:0{port}");
+    if is_listed(address) && !is_listed(&alias) {
+        alias
+    } else {
+        address.to_owned()
+    }
+}
+
 /// The driver of one etcd member.
 #[derive(Debug)]
 struct Etcd {
@@ -111,6 +133,7 @@ impl Etcd {
                 session: Session::new(client),
                 address,
                 data_version: Default::default(),
+                reported_id: Default::default(),
                 served_at: Default::default(),
                 is_leaderless: Default::default(),
                 database_bytes: watch::Sender::new(None),
@@ -163,7 +186,8 @@ impl Etcd {
                     ));
                 }
 
-                let request = self.member_request(member, vec![self.local.peers.url(address)])?;
+                let url = self.local.peers.url(&unused_spelling(address, &poll));
+                let request = self.member_request(member, vec![url])?;
                 self.submit(UPDATE, &request).await
             }
         }
@@ -289,6 +313,10 @@ fn wal_dir(place: &ServerDataDirs) -> PathBuf {
 }
 
 impl Driver for Etcd {
+    fn observe_local_id(&self, id: Option<&ServerId>) {
+        self.local.reported_id.send_replace(id.cloned());
+    }
+
     fn kind(&self) -> Kind {
         Kind::Etcd
     }

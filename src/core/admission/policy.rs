@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::{
     absence_timers::AbsenceTimers,
+    address_order::{self, Availability},
     facts::Facts,
     majority::VoterTally,
     member_list::{ClusterMemberEntry, ObservedHealth},
@@ -212,6 +213,18 @@ impl<'a> PolicyEvaluator<'a> {
             }
         }
         changes
+    }
+
+    /// Classifies one of the [`Self::address_updates`].
+    pub(super) fn availability(&self, change: &Change) -> Availability {
+        let Change::UpdateAddress { address, .. } = change else {
+            return Availability::Free;
+        };
+
+        let members = self.observation.list.members.values();
+        let moves = members
+            .filter_map(|member| Some((member.address.as_deref()?, self.new_address(member))));
+        address_order::availability(address, &moves.collect())
     }
 
     /// Returns the address that a member's live and proven agent advertises, if it differs from the listed one.

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::{
+    address_order::Availability,
     auto_replace,
     candidate::Candidate,
     guard,
@@ -31,10 +32,18 @@ impl PolicyEvaluator<'_> {
     /// Returns every automatic change that passes the guard, due or not, in order of preference. The order does not
     /// affect safety: the model check explores all orders.
     pub(super) fn candidates(&self) -> Vec<Candidate> {
+        let (blocked_moves, mut moves): (Vec<_>, Vec<_>) = self
+            .address_updates()
+            .into_iter()
+            .partition(|change| self.availability(change) == Availability::Taken);
+        moves.sort_by_key(|change| self.availability(change));
+
         let mut candidates = Vec::new();
-        candidates.extend(self.address_updates().into_iter().map(Candidate::from));
+        candidates.extend(moves.into_iter().map(Candidate::from));
         candidates.extend(RepairRules { policy: *self }.candidates());
         candidates.extend(auto_replace::candidates(self));
+        // A repair may free the address.
+        candidates.extend(blocked_moves.into_iter().map(Candidate::from));
         candidates.extend(self.promotions().into_iter().map(Candidate::from));
         candidates.extend(self.admissions().into_iter().map(Candidate::from));
         candidates.extend(LayoutRules { policy: *self }.candidate());

@@ -292,6 +292,9 @@ impl Reconciler {
         self.driver
             .observe_agents(before.founding.cluster.as_ref(), &before.membership);
         let known_ids: Vec<_> = before.founding.holders.keys().cloned().collect();
+        let mut holders = before.founding.holders.iter();
+        let own_data = holders.find(|(_, agent)| **agent == before.about.id);
+        self.driver.observe_local_id(own_data.map(|(id, _)| id));
 
         let polled =
             tokio::time::timeout(self.poll_timeout, self.driver.ask_among(&known_ids)).await;

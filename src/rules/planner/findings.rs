@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use chronik_core::{
     admission::{
-        AgentServerState, ClusterMemberEntry, ClusterObservation, Decider, Hold,
+        AgentServerState, Change, ClusterMemberEntry, ClusterObservation, Decider, Hold,
         MembershipWaitReason, OperatorRequest, RepairCause, RequestEvaluation, Scheduled, Timeout,
     },
     bootstrap::ServerId,
@@ -119,7 +119,12 @@ impl Findings<'_> {
             observation: self.observation,
             placement: &evidence.placement,
         };
-        verdict.data_tolerance = data.failures_tolerated();
+        // Voters at unregistered addresses reach each other only through the leader.
+        verdict.data_tolerance = if self.has_unregistered_voter() {
+            Some(0)
+        } else {
+            data.failures_tolerated()
+        };
 
         // Faults of the cluster and of its members.
         let mut findings = Vec::from_iter(outage);
@@ -130,6 +135,7 @@ impl Findings<'_> {
             findings.extend(self.member_fault(id, member));
         }
         findings.extend(self.unmanaged_leader());
+        findings.extend(self.refused_change());
 
         // The cluster's size and layout, and what keeps repair from acting.
         if inputs.has_leader() {
@@ -154,6 +160,26 @@ impl Findings<'_> {
 
         verdict.findings = findings;
         verdict
+    }
+
+    /// Returns true if the server keeps refusing a voter's new address.
+    fn has_unregistered_voter(&self) -> bool {
+        let Some((Change::UpdateAddress { member, .. }, _)) = &self.observer.evidence.refused
+        else {
+            return false;
+        };
+        self.observation.voters().any(|(id, _)| *id == member.id)
+    }
+
+    /// Reports a change that keeps failing. Any fault that it was to repair has its own finding.
+    fn refused_change(&self) -> Option<Finding> {
+        let (_, problem) = self.observer.evidence.refused.as_ref()?;
+        let fix = "the agent keeps trying; if this persists, read the log of the leader's server";
+
+        Some(Finding {
+            degrades: self.has_unregistered_voter(),
+            ..Finding::problem(&Code::RepairBlocked, None, problem.clone(), Some(fix))
+        })
     }
 
     /// Describes one member for the verdict. `is_writable` is false during an outage.

@@ -190,6 +190,8 @@ pub struct Evidence {
     pub hashes: Option<Hashes>,
     /// The responses to the survey, including the local agent's. Empty if there was no survey.
     pub reports: BTreeMap<NodeId, AgentStatusReport>,
+    /// The change that the server keeps refusing, and a description with its error.
+    pub refused: Option<(chronik_core::admission::Change, String)>,
 }
 
 /// An operator's request for a membership change.

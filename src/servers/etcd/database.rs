@@ -43,6 +43,16 @@ pub(super) fn applied_index(path: &Path) -> io::Result<u64> {
         .map_or(0, u64::from_be_bytes))
 }
 
+pub(super) fn set_applied_index(path: &Path, old: u64, new: u64) -> io::Result<()> {
+    overwrite(
+        path,
+        b"meta",
+        b"consistent_index",
+        &old.to_be_bytes(),
+        &new.to_be_bytes(),
+    )
+}
+
 /// Returns the active alarms, each an encoded `AlarmMember`.
 pub(super) fn alarms(path: &Path) -> io::Result<Vec<Vec<u8>>> {
     Ok(read(path, |reader| reader.bucket(b"alarm"))?

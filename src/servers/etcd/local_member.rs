@@ -56,6 +56,8 @@ pub(super) struct LocalEtcdMember {
     pub(super) is_leaderless: watch::Sender<bool>,
     /// The time of the last poll that the client port served, if all later ones have timed out.
     pub(super) served_at: watch::Sender<Option<Instant>>,
+    /// The id of the data that this host has last reported.
+    pub(super) reported_id: watch::Sender<Option<ServerId>>,
 }
 
 impl LocalEtcdMember {
@@ -253,10 +255,8 @@ impl LocalEtcdMember {
         self.is_leaderless.send_replace(true);
 
         // A joining member is missing from its own list until it has replayed the entry that added it.
-        let own_address = self.address.as_ref().ok_or_else(leaderless)?;
-        let me = members
-            .iter()
-            .find(|member| member.addresses.contains(own_address))
+        let me = self
+            .find_own_entry(&group, &members)
             .ok_or_else(leaderless)?;
 
         Ok(ServerPollResult {
@@ -271,6 +271,31 @@ impl LocalEtcdMember {
             members,
             troubles: vec![NO_LEADER.to_owned()],
         })
+    }
+
+    /// Finds the local member in a peer port's list, which does not say who has sent it. The address comes second, because
+    /// it may have been another member's.
+    fn find_own_entry<'a>(
+        &self,
+        cluster: &str,
+        members: &'a [ServerMember],
+    ) -> Option<&'a ServerMember> {
+        let has_reported_id = |member: &&ServerMember| {
+            let identity = Identity {
+                group: cluster.to_owned(),
+                member: member.member.clone(),
+            };
+            let id = identity.server_id(crate::servers::kind::Kind::Etcd);
+            id.is_some() && id == *self.reported_id.borrow()
+        };
+        if let Some(member) = members.iter().find(has_reported_id) {
+            return Some(member);
+        }
+
+        let own_address = self.address.as_ref()?;
+        members
+            .iter()
+            .find(|member| member.addresses.contains(own_address))
     }
 
     /// Reads the member list through the API, and checks that it comes from the member `identity` and includes it.

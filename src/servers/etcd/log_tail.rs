@@ -274,6 +274,34 @@ pub(super) fn append(dir: &Path, requests: &[Vec<u8>]) -> io::Result<u64> {
     Ok(index)
 }
 
+/// Adds a committed snapshot to the log that the restore tool has just created in `dir`.
+pub(super) fn append_snapshot(
+    dir: &Path,
+    term: u64,
+    index: u64,
+    conf_state: &[u8],
+) -> io::Result<()> {
+    const SNAPSHOT_CONF_STATE: u32 = 3;
+    const NO_VOTE: u64 = 0;
+
+    let file = open_restored(dir)?;
+    let (end, checksum) = scan(BufReader::new(&file), |_, _, _| true);
+
+    let mut writer = RecordWriter {
+        log: Vec::new(),
+        checksum,
+    };
+    writer.push(
+        SNAPSHOT,
+        message(
+            &[index, term],
+            &[(SNAPSHOT_CONF_STATE, &conf_state.to_vec())],
+        ),
+    );
+    writer.push(STATE, message(&[term, NO_VOTE, index], &[]));
+    file.write_all_at(&writer.log, end)
+}
+
 /// Records that all of `tail`, which was read from the log in `dir`, is committed, so that `--force-new-cluster` drops
 /// none of it. Before that is written, a torn end is cut off as etcd would do it, after the file has been copied.
 /// Succeeds without a change if the tail is already committed, or if the newest file does not allow the record.
@@ -444,7 +472,7 @@ pub(super) fn message(numbers: &[u64], nested: &[(u32, &Vec<u8>)]) -> Vec<u8> {
 }
 
 /// Continues a CRC-32C.
-fn crc32c(previous: u32, data: &[u8]) -> u32 {
+pub(super) fn crc32c(previous: u32, data: &[u8]) -> u32 {
     static TABLE: LazyLock<[u32; 256]> = LazyLock::new(|| {
         let shift = |crc: u32, _| (crc >> 1) ^ ((crc & 1) * 0x82F6_3B78);
         std::array::from_fn(|byte| (0..8).fold(byte as u32, shift))

@@ -19,6 +19,7 @@ use super::{
     log_tail::{self, LogTail},
     merge_user_config,
     messages::hex,
+    raft_index,
     restore_tools::{DATABASE, LOG, RestoreTools, has_checksum},
     wal, wal_dir,
 };
@@ -152,6 +153,14 @@ fn restore_data(
         flags.push("--mark-compacted".to_owned());
     }
     let restored = tools.restore(&source, "restored", &flags)?;
+    if job.revision_bump > 0 {
+        // `source` may be a replayed copy, whose index has started again.
+        let old_index = match &job.snapshot {
+            Some(snapshot) => database::applied_index(snapshot)?,
+            None => stored_data(&job.dirs)?.1.committed_index(),
+        };
+        raft_index::advance(&restored, old_index + job.revision_bump)?;
+    }
     if let Some(cluster) = job.etcd_cluster {
         log_tail::set_cluster_id(&restored.join(LOG), cluster.0)?;
     }

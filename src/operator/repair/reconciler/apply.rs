@@ -310,6 +310,7 @@ impl ChangeApplier {
             writes,
             reports,
             hashes,
+            refused: self.refusals.lasting(now()),
             placement: placement.map(|member| poll.server_id(member)),
             ..evidence
         })

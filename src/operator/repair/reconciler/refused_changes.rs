@@ -94,6 +94,11 @@ impl RefusalTracker {
         Some(format!("the leader cannot {change}: {error}"))
     }
 
+    /// Returns the change that [`Self::problem`] describes, with that description.
+    pub(super) fn lasting(&self, now: Instant) -> Option<(Change, String)> {
+        Some((self.current(now)?.change.clone(), self.problem(now)?))
+    }
+
     /// Returns the last error if `change` must not be attempted now: it is stuck, and its last attempt got no usable
     /// reply less than [`STUCK_TIME`] ago. Attempts that time out back to back would leave no time to answer an
     /// operator.
