@@ -87,12 +87,15 @@ pub(super) struct SyncScheduleId(pub(super) u32);
 impl TimerEvent {
     /// Returns the factor by which a lack of CPU time lengthens this timer.
     fn slowdown(&self, cpu: CpuState) -> u32 {
-        match self {
-            Self::Swim(SwimTimer::Gossip { .. }) | Self::Sweep | Self::FetchRecords => {
-                cpu.interval_factor()
-            }
-            Self::ExtraProbe { .. } | Self::ConfirmTimeout(_) => cpu.timeout_factor(),
-            _ => 1,
+        if matches!(
+            self,
+            Self::Swim(SwimTimer::Gossip { .. }) | Self::Sweep | Self::FetchRecords
+        ) {
+            cpu.interval_factor()
+        } else if matches!(self, Self::ExtraProbe { .. } | Self::ConfirmTimeout(_)) {
+            cpu.timeout_factor()
+        } else {
+            1
         }
     }
 

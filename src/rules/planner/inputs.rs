@@ -6,7 +6,7 @@ use std::{
 };
 
 use chronik_core::{
-    admission::{Placement, ReconfigCapabilities, VoterCount},
+    admission::{Change, Placement, ReconfigCapabilities, VoterCount},
     bootstrap::{Cluster, ServerId},
     membership::{Member, Membership},
     membership_rpc::{AgentStatusReport, ChangeOperation},
@@ -191,7 +191,7 @@ pub struct Evidence {
     /// The responses to the survey, including the local agent's. Empty if there was no survey.
     pub reports: BTreeMap<NodeId, AgentStatusReport>,
     /// The change that the server keeps refusing, and a description with its error.
-    pub refused: Option<(chronik_core::admission::Change, String)>,
+    pub refused: Option<(Change, String)>,
 }
 
 /// An operator's request for a membership change.

@@ -28,6 +28,7 @@ use crate::{
     servers::{
         client::url::Url,
         driver::{Fault, Identity, ServerMember, ServerPollResult, ServerRequestError},
+        kind::Kind,
     },
 };
 
@@ -285,7 +286,7 @@ impl LocalEtcdMember {
                 group: cluster.to_owned(),
                 member: member.member.clone(),
             };
-            let id = identity.server_id(crate::servers::kind::Kind::Etcd);
+            let id = identity.server_id(Kind::Etcd);
             id.is_some() && id == *self.reported_id.borrow()
         };
         if let Some(member) = members.iter().find(has_reported_id) {
