@@ -56,6 +56,30 @@ def test_exchanged_addresses_are_registered(new_cluster, size, moved):
     eventually(lambda: hosts[0].check("etcdctl put key 1"))
 
 
+def test_address_that_cannot_be_registered_is_reported_on_every_host(new_cluster):
+    cluster = new_cluster("etcd")
+    cluster.agent_flags = "--voters 5 --replace-failed never"
+    first, *_ = cluster.bootstrap()
+    dead, moved = [cluster.add_host().start() for _ in range(2)]
+    cluster.wait_for_voters()
+
+    dead.destroy()
+    moved.change_address(dead.ip)
+    for host in cluster.hosts:
+        host.check("ip neigh flush all")
+
+    def check():
+        for host in cluster.hosts:
+            status = host.api("/v1/status")
+            assert "Peer URLs already exists" in json.dumps(status["problems"]), status
+            assert status["failures_tolerated"] == 0, status
+
+    eventually(check)
+    first.check(f"chronik-agent voters remove {dead} --yes")
+    wait_for_members(cluster)
+    eventually(lambda: first.api("/v1/status")["failures_tolerated"] == 1)
+
+
 def test_full_database_accepts_writes_again_although_a_voter_is_down(new_cluster):
     cluster = new_cluster("etcd")
     cluster.agent_flags = "--voters 3 --auto-defrag"
