@@ -43,6 +43,7 @@ impl Deployment {
         if !self.raft.is_out_of_space {
             for host in 0..self.hosts.len() {
                 let is_member = raft::member_at(self.raft.configuration(), host).is_some();
+                let is_running = !self.suffers(host, &OUTAGES);
                 let database = &mut self.hosts[host].space.database;
                 (database.quota_bytes, database.used_bytes) =
                     (Some(QUOTA), database.used_bytes + bytes);
@@ -50,7 +51,7 @@ impl Deployment {
                     database
                         .used_bytes
                         .max(if is_member { database.file_bytes } else { 0 });
-                self.raft.has_quota_alarm |= database.file_bytes >= QUOTA;
+                self.raft.has_quota_alarm |= is_running && database.file_bytes >= QUOTA;
             }
         }
         self.raft.is_out_of_space |= self.raft.has_quota_alarm;
