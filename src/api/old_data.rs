@@ -1,5 +1,6 @@
 //! Defines the response to `GET /v1/server/old-data`.
 
+use chronik_rules::launch::unshared_writes::ClusterHistory;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -15,4 +16,7 @@ pub(crate) struct OldDataVerdict {
     /// True if the data stays until an operator acts.
     #[serde(default)]
     pub(crate) needs_operator: bool,
+    /// What has become of the data's cluster. It decides about the writes of a server that ran without its agent.
+    #[serde(default)]
+    pub(crate) history: ClusterHistory,
 }

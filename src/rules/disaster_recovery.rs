@@ -53,8 +53,8 @@ pub use self::{
     local::{Hold, Staged, Task},
     ownership::StoreHead,
     record::{
-        ClusterRecord, Deployment, Encoding, Order, OrderDetails, RecordedMember, Recovered,
-        Restoration, imported_cluster,
+        ClusterRecord, Deployment, Encoding, KnownCopy, Order, OrderDetails, RecordedMember,
+        Recovered, Restoration, imported_cluster,
     },
     request::{Plan, Request, Wanted},
     without_store::direct_launcher,

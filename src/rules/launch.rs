@@ -9,6 +9,7 @@
 //! - `without_agent` falls back on the resume record beside the data, if the agent fails or cannot decide.
 //! - `successors` decides whether a newer cluster keeps this server from starting, or stops it. It goes by the other
 //!   voters' servers, whose answers `answer` ranks.
+//! - `unshared_writes` decides whether the data of a server that ran without its agent must stay after a recovery.
 //! - `lineage` chooses a recovered etcd's cluster id, which shows its descent. The restore writes it into the new log.
 
 mod answer;
@@ -20,6 +21,7 @@ mod obstacle;
 pub mod old_data;
 pub mod resume_guard;
 pub mod successors;
+pub mod unshared_writes;
 pub mod volume;
 pub mod without_agent;
 

@@ -1,6 +1,7 @@
 //! The parts of starting a server that all kinds share: inspecting its data directory, rendering templates, and reading
 //! and editing its command line and configuration files. The `exec` command uses them.
 
+pub(crate) mod agentless_marker;
 pub(crate) mod built_in_template;
 pub(crate) mod config_file;
 pub(crate) mod config_merge;

@@ -82,6 +82,8 @@ impl Debug for Login {
 pub(crate) struct StoredPosition {
     /// The committed index, which is comparable with [`DataPosition::index`].
     pub(crate) index: Option<u64>,
+    /// The term of the entry at that index.
+    pub(crate) term: Option<u64>,
     pub(crate) log_end: Option<LogEnd>,
 }
 

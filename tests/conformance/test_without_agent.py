@@ -6,6 +6,7 @@ from contextlib import suppress
 
 import pytest
 from hosts import consistently, eventually
+from test_recovery import RESTORE, store_flag, wait_until_recorded
 
 NIGHTLY = pytest.mark.nightly
 ALONE = "restarting the server without the agent's decision"
@@ -16,12 +17,21 @@ def record(host):
     return host.path(f"{host.cluster.kind.data_dir}/.chronik-resume.json")
 
 
+def marker(host):
+    return record(host).with_name(".chronik-ejected")
+
+
 def start(cluster):
     for _ in range(3):
         cluster.add_host().env["CHRONIK_EXEC_AGENT_TIMEOUT"] = "4s"
     hosts = cluster.bootstrap()
     eventually(lambda: all(record(host).exists() for host in hosts))
     return hosts
+
+
+def assert_data_stays(host):
+    eventually(lambda: ".chronik-ejected" in host.run("chronik-agent status").text)
+    assert not host.old_data()
 
 
 def assert_held(host, text):
@@ -195,8 +205,7 @@ def test_old_majority_that_started_alone_stops_and_keeps_its_writes(new_cluster,
     eventually(lambda: all(f"stopping the server, because {survivor}" in host.log("server") for host in old))
     for host in old:
         host.start()
-        eventually(lambda host=host: ".chronik-ejected" in host.run("chronik-agent status").text)
-        assert not host.old_data()
+        assert_data_stays(host)
 
 
 @NIGHTLY
@@ -217,7 +226,8 @@ def test_voter_keeps_the_writes_of_a_majority_that_ran_between_two_checks(new_cl
     voter.check(f"pkill -CONT -f {launcher}")
 
     eventually(lambda: f"stopping the server, because {survivor}" in voter.log("server"))
-    assert record(voter).with_name(".chronik-ejected").exists()
+    voter.start()
+    assert_data_stays(voter)
 
 
 @NIGHTLY
@@ -227,7 +237,6 @@ def test_majority_that_ran_alone_keeps_its_writes_although_it_never_met_the_new_
     for host in old:
         host.start("server")
     eventually(lambda: old[0].cluster.kind.write(old[0], 7))
-    eventually(lambda: all(record(host).with_name(".chronik-ejected").exists() for host in old))
 
     for host in old:
         host.kill()
@@ -235,8 +244,56 @@ def test_majority_that_ran_alone_keeps_its_writes_although_it_never_met_the_new_
     survivor.cluster.wait_for_voters([survivor])
     for host in old:
         host.start()
-        eventually(lambda host=host: ".chronik-ejected" in host.run("chronik-agent status").text)
-        assert not host.old_data()
+        assert_data_stays(host)
+
+
+@NIGHTLY
+@pytest.mark.parametrize("version", ["system", "current"])
+def test_voter_that_started_alone_without_a_majority_rejoins(new_cluster, version):
+    survivor, (voter, _) = recover_from_first(new_cluster("etcd", version))
+    survivor.kill()
+    voter.start("server")
+    eventually(lambda: voter.check("curl -sf localhost:2380/members"))
+
+    survivor.start()
+    eventually(lambda: f"stopping the server, because {survivor}" in voter.log("server"))
+    voter.start()
+
+    survivor.cluster.wait_for_voters([survivor, voter])
+    assert voter.old_data()
+
+
+@NIGHTLY
+@pytest.mark.parametrize("has_unshared_write", [False, True])
+def test_leader_without_an_agent_rejoins_unless_the_restored_copy_lacks_its_write(new_cluster, has_unshared_write):
+    cluster = new_cluster("etcd")
+    cluster.agent_flags = f"--voters 3 {store_flag(cluster)}"
+    wait_until_recorded(start(cluster), "paths")
+    leader, survivor, dead = cluster.leader_first()
+    leader.stop("agent")
+    eventually(lambda: marker(leader).exists())
+    cluster.kind.write(leader, 1)
+    eventually(lambda: 1 in cluster.kind.read(survivor))
+
+    leader.drop(f"ip saddr {survivor.ip}")
+    if has_unshared_write:
+        cluster.kind.write(leader, 2)
+    dead.kill()
+    # The leader appends this write to its log, but cannot commit it.
+    with pytest.raises(AssertionError):
+        cluster.kind.write(leader, 3)
+    eventually(lambda: survivor.check(RESTORE))
+    leader.check("nft flush ruleset")
+    eventually(lambda: f"stopping the server, because {survivor}" in leader.log("server"))
+    leader.start()
+
+    if has_unshared_write:
+        assert_data_stays(leader)
+        eventually(lambda: str(leader) in survivor.run("chronik-agent status").text.partition("Problems")[2])
+        marker(leader).unlink()
+    cluster.wait_for_voters([survivor, leader])
+    assert cluster.kind.read(leader) == {1}
+    assert leader.old_data()
 
 
 @NIGHTLY

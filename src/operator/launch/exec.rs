@@ -19,6 +19,7 @@ mod space;
 mod supervisor;
 mod symptoms;
 mod tls;
+mod unsupervised_run;
 mod voter_check;
 mod without_agent;
 

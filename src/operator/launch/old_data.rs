@@ -14,6 +14,7 @@ use chronik_rules::{
     launch::{
         Obstacle, ObstacleKind,
         old_data::{Evidence, Local, OldData, VoterResponse},
+        unshared_writes::ClusterHistory,
     },
     survivors::Position,
 };
@@ -47,18 +48,22 @@ pub(crate) async fn get(State(api): State<Api>, uri: Uri) -> Result<Response, Pr
     let server = snapshot.founding.server.as_ref();
     let server_id = server.map(|server| server.report.server_id.to_string());
 
-    let verdict = match check(&api, &snapshot).await? {
+    let result = check(&api, &snapshot).await?;
+    let history = history(&api, &snapshot);
+    let verdict = match result {
         Ok(evidence) => OldDataVerdict {
             server_id,
             may_move: true,
             needs_operator: false,
             message: evidence,
+            history,
         },
         Err(obstacle) => OldDataVerdict {
             server_id,
             may_move: false,
             needs_operator: obstacle.kind == ObstacleKind::Refused,
             message: obstacle.detail,
+            history,
         },
     };
     Ok(ok_response(json(&verdict)))
@@ -83,6 +88,17 @@ pub(crate) async fn check(
         return Ok(Err(obstacle));
     }
     Ok(verdict)
+}
+
+/// Returns what has become of the cluster of the local data.
+fn history(api: &Api, snapshot: &Snapshot) -> ClusterHistory {
+    let link = api.handle.operator.backup.link.as_ref();
+    let stored = link.map(|link| link.state().instruction.history);
+    let position = snapshot.myself().and_then(Position::of);
+
+    let is_recovered =
+        snapshot.founding.replaced_data().is_some() || position == Some(Position::Dropped);
+    ClusterHistory::combine(is_recovered, stored.unwrap_or_default())
 }
 
 /// Collects the facts about this host that decide whether its data may be moved aside.

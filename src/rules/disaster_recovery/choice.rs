@@ -8,8 +8,9 @@ use chronik_core::{bootstrap::ClusterId, node::NodeId};
 
 use super::{
     evidence::{DataCopy, Evidence, LogEnd, Peer, ServerState, StoredBackup},
-    record::{ClusterRecord, Encoding, Order, Restoration},
+    record::{ClusterRecord, Encoding, KnownCopy, Order, Restoration},
 };
+use crate::launch::unshared_writes::LogPosition;
 
 /// The committed index of a copy, and the end of its log.
 pub(super) type Position = (Option<u64>, Option<LogEnd>);
@@ -198,6 +199,36 @@ pub(super) fn best_source<'a>(evidence: &'a Evidence, order: &Order) -> Result<S
         ));
     };
     Ok(Source { node, ..source })
+}
+
+/// Returns the most advanced copy that the recovery `order` has compared, even if the operator chose an older backup.
+/// Returns `None` after a recovery that kept the cluster id, because its branches use the same indexes.
+pub(super) fn last_known_copy(evidence: &Evidence, order: &Order) -> Option<KnownCopy> {
+    let unnamed = Order {
+        backup: None,
+        ..order.clone()
+    };
+    let best = best_copy(evidence, &unnamed).ok()?;
+
+    let (cluster_id, end, branch) = match best.backup {
+        Some(backup) => (backup.cluster_id, backup.log_end, backup.branch),
+        None => {
+            let data = evidence.peers.get(&best.node)?.report.data?;
+            (data.cluster_id?, data.log_end, data.branch)
+        }
+    };
+    if branch.is_some_and(|branch| branch > 0) {
+        return None;
+    }
+
+    let position = LogPosition {
+        committed: best.index?,
+        end,
+    };
+    Some(KnownCopy {
+        cluster_id,
+        position,
+    })
 }
 
 /// Does the work of [`best_source`], as if no backup were encrypted.

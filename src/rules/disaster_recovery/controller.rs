@@ -482,8 +482,13 @@ impl Controller {
             Some(record) if !self.records.is_from_other_store() => record.etcd_cluster,
             Some(_) | None => None,
         };
+        let data_cluster = report.data.and_then(|data| data.cluster_id);
+        let history = self.records.known().zip(data_cluster);
         self.state.instruction = Instruction {
             replaces,
+            history: history
+                .map(|(record, id)| record.history_of(id))
+                .unwrap_or_default(),
             task,
             is_urgent: view.now < self.urgent_until,
             last_backup,

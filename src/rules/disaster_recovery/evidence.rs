@@ -113,7 +113,7 @@ pub struct DataCopy {
 
 /// The last entry of a stopped server's Raft log. It may be committed without that server knowing.
 #[derive(
-    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
 )]
 #[non_exhaustive]
 pub struct LogEnd {

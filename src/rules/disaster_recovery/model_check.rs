@@ -1044,6 +1044,7 @@ fn moves_data_after_local_recovery(mutant: Option<Mutant>) -> bool {
             index: None,
             undo_backup: None,
             is_local: mutant != Some(Mutant::ForgetsLocalRecovery),
+            last_known: None,
         }),
         ..world.records[0].clone()
     };

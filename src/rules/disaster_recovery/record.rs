@@ -6,7 +6,10 @@ use chronik_core::{bootstrap::ClusterId, node::NodeId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::launch::EtcdClusterId;
+use crate::launch::{
+    EtcdClusterId,
+    unshared_writes::{ClusterHistory, LogPosition},
+};
 
 /// One version of the stored description of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -142,6 +145,16 @@ pub struct Recovered {
     /// True if it was made without the store, so that a working majority could not cancel it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_local: bool,
+    /// The most advanced copy that the recovery compared. Releases up to 0.7.0 write none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_known: Option<KnownCopy>,
+}
+
+/// A copy of a cluster that a recovery has replaced.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct KnownCopy {
+    pub cluster_id: ClusterId,
+    pub position: LogPosition,
 }
 
 /// Returns the id under which snapshots from elsewhere are stored. No cluster has it.
@@ -256,6 +269,27 @@ impl ClusterRecord {
 
     pub fn is_replaced(&self, id: ClusterId) -> bool {
         self.generation(id).is_some() && !self.is_current(id)
+    }
+
+    /// Returns what has become of the cluster `id`.
+    pub(super) fn history_of(&self, id: ClusterId) -> ClusterHistory {
+        let Some(generation) = self.generation(id) else {
+            return ClusterHistory::Unknown;
+        };
+        // The copies of a cluster that is being reinstated are compared like those of the current one.
+        let reinstated = self.order.as_ref().and_then(Order::reinstated);
+        let is_reinstated = reinstated.and_then(|id| self.generation(id)) == Some(generation);
+        if self.is_current(id) || is_reinstated {
+            return ClusterHistory::Unbroken;
+        }
+
+        let recovery = self.last_recovery.as_ref();
+        match recovery.and_then(|recovery| recovery.last_known) {
+            Some(copy) if self.generation(copy.cluster_id) == Some(generation) => {
+                ClusterHistory::Replaced(copy.position)
+            }
+            Some(_) | None => ClusterHistory::Unknown,
+        }
     }
 
     /// Returns the ids of the clusters that must never run again.

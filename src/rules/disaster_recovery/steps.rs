@@ -8,7 +8,7 @@ use std::time::Duration;
 use chronik_core::node::NodeId;
 
 use super::{
-    choice::{Source, best_source, needs_older_restorer},
+    choice::{Source, best_source, last_known_copy, needs_older_restorer},
     evidence::{Evidence, Peer, ServerState},
     local::Staged,
     ownership, proof,
@@ -397,6 +397,7 @@ impl Evidence {
             index: source.index,
             undo_backup,
             is_local: false,
+            last_known: last_known_copy(self, order),
         });
         let me = RecordedMember {
             node: Some(self.me),

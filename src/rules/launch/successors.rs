@@ -61,10 +61,6 @@ pub const AGENT_GRACE: Duration = Duration::from_secs(20);
 pub struct Lookout {
     /// The voters that have answered as members of the same cluster since the start.
     seen: BTreeSet<String>,
-    /// If a majority was running at the previous check, the voters that were not part of it.
-    absent: Option<BTreeSet<String>>,
-    /// The voters without which a majority has run. Any of them may have been recovered in that time.
-    outlived: BTreeSet<String>,
 }
 
 impl Lookout {
@@ -81,8 +77,6 @@ impl Lookout {
 
     /// Takes the answers of all other voters. Returns the name of a voter that serves a newer cluster, in which case
     /// the local server must stop.
-    ///
-    /// Also updates `outlived`, the voters without which the local cluster may have accepted writes.
     pub fn observe(&mut self, answers: &[VoterAnswer], is_supervised: bool) -> Option<String> {
         // While the agent supervises the server, a voter that has already been seen in this cluster is ignored here,
         // because the agent would hear of its recovery through gossip.
@@ -92,63 +86,10 @@ impl Lookout {
             .find(|voter| voter.answer == Answer::Successor)
             .map(|voter| voter.name.clone());
 
-        let absent: BTreeSet<String> = answers
-            .iter()
-            .filter(|voter| voter.answer != Answer::ListsServer)
-            .map(|voter| voter.name.clone())
-            .collect();
-        let has_majority = is_majority_with_local(answers.len() - absent.len(), answers.len());
-
-        // A voter stops being outlived when it lists the local server again. It becomes outlived if an unsupervised
-        // majority ran without it at two checks in a row. One check is not enough, because servers that are stopped
-        // together do not stop at the same moment.
-        self.outlived.retain(|name| absent.contains(name));
-        if let Some(absent_before) = &self.absent
-            && has_majority
-            && !is_supervised
-        {
-            self.outlived
-                .extend(absent_before.intersection(&absent).cloned());
-        }
-
-        // A voter that serves a newer cluster is outlived at once if the local cluster has a majority. A majority at
-        // the previous check counts too, because another voter may have found the newer cluster first, and stopped.
-        // That voter may even have started since the previous check, which only an agent would have noticed.
-        let had_majority = self.absent.is_some();
-        let may_have_missed_majority = !is_supervised && could_majority_have_run(answers);
-        if let Some(name) = &successor
-            && (has_majority || had_majority || may_have_missed_majority)
-        {
-            self.outlived.insert(name.clone());
-        }
-
         let peers = answers.iter().filter(|voter| voter.answer.is_own_cluster());
         self.seen.extend(peers.map(|voter| voter.name.clone()));
-        self.absent = has_majority.then_some(absent);
         successor
     }
-
-    /// Returns true if the data may have writes that a recovered cluster lacks, so that it must stay in place. A running
-    /// agent keeps track of that itself.
-    pub fn may_have_unshared_writes(&self) -> bool {
-        !self.outlived.is_empty()
-    }
-}
-
-/// Returns true if the servers that run in the local cluster, or may just have stopped, are a majority.
-fn could_majority_have_run(answers: &[VoterAnswer]) -> bool {
-    let candidates = answers.iter().filter(|voter| {
-        matches!(
-            voter.answer,
-            Answer::ListsServer | Answer::Open | Answer::Closed
-        )
-    });
-    is_majority_with_local(candidates.count(), answers.len())
-}
-
-/// Returns true if the local voter and `count` of the `others` are a majority.
-pub(super) fn is_majority_with_local(count: usize, others: usize) -> bool {
-    2 * (count + 1) > others + 1
 }
 
 #[cfg(test)]
@@ -212,26 +153,6 @@ mod tests {
 
         let successor = lookout.observe(&answers(Answer::Silent, Answer::Successor), false);
         assert_eq!(successor.as_deref(), Some("c"));
-        assert!(lookout.may_have_unshared_writes());
-    }
-
-    /// Between two checks, b can start, accept a write with the local server, find c's newer cluster and stop.
-    #[test]
-    fn data_is_kept_if_a_majority_may_have_run_unnoticed() {
-        for (case, of_b, is_supervised, is_kept) in [
-            ("b has stopped", Answer::Closed, false, true),
-            ("b is stopping", Answer::Open, false, true),
-            ("b's host is gone", Answer::Silent, false, false),
-            ("b has joined c", Answer::Successor, false, false),
-            ("the agent keeps track", Answer::Closed, true, false),
-        ] {
-            let mut lookout = Lookout::default();
-            lookout.observe(&answers(Answer::Closed, Answer::Closed), is_supervised);
-
-            lookout.observe(&answers(of_b, Answer::Successor), is_supervised);
-
-            assert_eq!(lookout.may_have_unshared_writes(), is_kept, "{case}");
-        }
     }
 
     #[test]
@@ -247,25 +168,5 @@ mod tests {
         );
 
         assert_eq!(found.first(), None);
-    }
-
-    #[test]
-    fn data_is_kept_while_a_majority_has_run_without_a_voter_and_an_agent() {
-        let mut lookout = Lookout::default();
-        for (of_b, of_c, is_kept) in [
-            (Answer::ListsServer, Answer::Closed, false),
-            (Answer::Closed, Answer::Closed, false),
-            (Answer::ListsServer, Answer::Silent, false),
-            (Answer::ListsServer, Answer::Silent, true),
-            (Answer::Closed, Answer::OmitsServer, true),
-            (Answer::Closed, Answer::ListsServer, false),
-        ] {
-            lookout.observe(&answers(of_b, of_c), false);
-            assert_eq!(
-                lookout.may_have_unshared_writes(),
-                is_kept,
-                "{of_b:?}, {of_c:?}"
-            );
-        }
     }
 }

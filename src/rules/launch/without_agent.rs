@@ -13,7 +13,7 @@ use chronik_core::bootstrap::WaitCause;
 use super::{
     answer::Answer,
     obstacle::{Obstacle, ObstacleKind},
-    successors::{VoterAnswer, is_majority_with_local},
+    successors::VoterAnswer,
 };
 
 /// How long the other voters must omit a server before its record is deleted. A restarting etcd answers while it still
@@ -185,4 +185,9 @@ impl Findings {
             None
         }
     }
+}
+
+/// Returns true if the local voter and `count` of the `others` are a majority.
+fn is_majority_with_local(count: usize, others: usize) -> bool {
+    2 * (count + 1) > others + 1
 }

@@ -78,6 +78,15 @@ impl LogTail {
         self.commit.clamp(self.applied, self.last_index())
     }
 
+    /// Returns the term of the entry at [`Self::committed_index`], if the log has it.
+    pub(super) fn committed_term(&self) -> Option<u64> {
+        let committed_entries = (self.committed_index() - self.applied) as usize;
+        match self.entries[..committed_entries].last() {
+            Some(entry) => number(entry, ENTRY_TERM),
+            None => self.applied_term,
+        }
+    }
+
     fn last_index(&self) -> u64 {
         self.applied.saturating_add(self.entries.len() as u64)
     }

@@ -52,6 +52,7 @@ pub(super) fn stored_position(dirs: &ServerDataDirs) -> io::Result<StoredPositio
     let log_end = if is_own_database { tail.end() } else { None };
     Ok(StoredPosition {
         index: Some(tail.committed_index()),
+        term: tail.committed_term().filter(|_| is_own_database),
         log_end,
     })
 }

@@ -126,7 +126,7 @@ impl Snapshots for HookSnapshots {
             .map_err(|_| failed(&hook, "it printed neither a number nor null"))?;
         Ok(StoredPosition {
             index,
-            log_end: None,
+            ..StoredPosition::default()
         })
     }
 

@@ -18,7 +18,10 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::data_dir::{ARCHIVE_DIR, EJECTED_FILE, create_dir_inheriting_owner, parent_dir};
+use super::{
+    agentless_marker::{self, Marker},
+    data_dir::{ARCHIVE_DIR, create_dir_inheriting_owner, parent_dir},
+};
 use crate::os::{
     atomic_file::{self, sync_dir},
     mounts,
@@ -169,13 +172,8 @@ impl DataEntries {
     /// The data must not be marked as ejected, each entry must be movable by a rename within a writable directory, and
     /// none of the `needed` paths, which must stay usable, may be inside an entry.
     pub(crate) fn check_paths(&self, needed: &[PathBuf]) -> io::Result<()> {
-        let marker = self.dir.join(EJECTED_FILE);
-        if exists(&marker) {
-            return Err(io::Error::other(format!(
-                "the server has run without its agent, as after `eject`, and may have writes that \
-                 the cluster lacks; to give those up, delete {}",
-                marker.display()
-            )));
+        if agentless_marker::read(&self.dir) == Marker::Unconditional {
+            return Err(agentless_marker::refusal(&self.dir));
         }
 
         let needed: Vec<PathBuf> = needed

@@ -9,6 +9,7 @@ use std::{
 };
 
 use chronik_core::node::Endpoints;
+use chronik_rules::launch::unshared_writes::{LogPosition, StoredLog};
 
 use super::server_config::ServerConfigArgs;
 use crate::{
@@ -236,13 +237,26 @@ impl LocalServer {
 
     /// Reads the last committed index from the data, if this kind of server stores one.
     pub(super) fn committed_index(&self) -> Option<u64> {
+        Some(self.stored_log()?.position.committed)
+    }
+
+    /// Reads the position of the log from the data, if this kind of server stores a committed index.
+    pub(super) fn stored_log(&self) -> Option<StoredLog> {
         let flag = self.flag()?;
         if !flag.kind().properties().recovery.has_committed_index {
             return None;
         }
 
         let snapshots = flag.snapshots(&TlsFiles::default())?;
-        snapshots.stored_position(&self.dirs).ok()?.index
+        let stored = snapshots.stored_position(&self.dirs).ok()?;
+        let position = LogPosition {
+            committed: stored.index?,
+            end: stored.log_end,
+        };
+        Some(StoredLog {
+            position,
+            committed_term: stored.term,
+        })
     }
 
     pub(super) fn entries(&self) -> io::Result<DataEntries> {

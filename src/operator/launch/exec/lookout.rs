@@ -2,14 +2,12 @@
 
 use std::{
     collections::BTreeSet,
-    fs,
     io::{self, Write as _},
-    path::Path,
     sync::Arc,
     time::Duration,
 };
 
-use chronik_rules::launch::{Answer, successors::Lookout};
+use chronik_rules::launch::successors::Lookout;
 use tokio::{
     sync::watch,
     task::spawn_blocking,
@@ -20,16 +18,11 @@ use super::{
     local_server::LocalServer,
     voter_check::{self, OtherVoter},
 };
-use crate::{
-    os::atomic_file,
-    servers::{Identity, launch::data_dir::EJECTED_FILE},
-};
+use crate::servers::Identity;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a hung disk may keep the server running.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Tells the lookout's marker from that of `eject`, which is empty and must stay.
-const MARKER: &[u8] = b"ran without its agent\n";
 
 /// What the launcher last heard from its agent.
 #[derive(Debug, Clone)]
@@ -80,8 +73,7 @@ pub(super) async fn watch(
     }
 }
 
-/// Asks the other voters once. If one serves a newer cluster, or if the agent is absent, updates the files beside the
-/// data that guard the next start. Returns the name of a voter that serves a newer cluster.
+/// Asks the other voters once. Returns the name of one that serves a newer cluster, after storing it beside the data.
 async fn check_voters(
     server: &LocalServer,
     me: &Identity,
@@ -91,45 +83,14 @@ async fn check_voters(
     let answers = voter_check::ask(server, Some(me), &view.voters).await;
     // While the agent supervises the server, this ignores a voter that was already seen in this cluster, because the
     // agent would hear of its recovery through gossip.
-    let successor = lookout.observe(&answers, view.is_supervised);
+    let successor = lookout.observe(&answers, view.is_supervised)?;
 
+    // This also deletes the resume record.
     let dir = server.dirs.dir.clone();
-    let must_keep = lookout.may_have_unshared_writes();
-    if successor.is_some() {
-        let cluster = me.group.clone();
-        write(move || {
-            // `remember` stores the successor and deletes the resume record. If the data may have writes that the newer
-            // cluster lacks, the marker keeps it from being moved aside, and is written even if `remember` has failed.
-            let remembered = voter_check::remember(&dir, &cluster, &answers, &BTreeSet::new());
-            if must_keep {
-                keep_data(&dir, true)?;
-            }
-            remembered.map(drop)
-        })
+    let cluster = me.group.clone();
+    write(move || voter_check::remember(&dir, &cluster, &answers, &BTreeSet::new()).map(drop))
         .await;
-        return successor;
-    }
-
-    // Without an agent, the marker is set while the server may have writes that the others lack. This removes it only
-    // once every voter lists this server again, even if it is from an earlier run. An agent that returns and confirms
-    // the server has it removed too.
-    let has_all_voters = answers
-        .iter()
-        .all(|voter| voter.answer == Answer::ListsServer);
-    if !view.is_supervised && (must_keep || has_all_voters) {
-        write(move || keep_data(&dir, must_keep)).await;
-    }
-    None
-}
-
-/// Sets or removes the marker that keeps the data from being moved aside.
-pub(super) fn keep_data(dir: &Path, must_keep: bool) -> io::Result<()> {
-    let path = dir.join(EJECTED_FILE);
-    match fs::read(&path) {
-        Err(_) if must_keep => atomic_file::replace(&path, MARKER, 0o644),
-        Ok(content) if content == MARKER && !must_keep => fs::remove_file(&path),
-        Ok(_) | Err(_) => Ok(()),
-    }
+    Some(successor)
 }
 
 async fn write(change: impl FnOnce() -> io::Result<()> + Send + 'static) {

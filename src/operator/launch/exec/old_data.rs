@@ -8,7 +8,10 @@ use std::{
 
 use chronik_rules::launch::{Obstacle, ObstacleKind};
 
-use super::local_server::{LocalServer, now};
+use super::{
+    local_server::{LocalServer, now},
+    unsupervised_run,
+};
 use crate::{
     api::{self, old_data::OldDataVerdict},
     cli::{client::Client, error::CliError, output::wait_progress::WaitProgress},
@@ -62,7 +65,12 @@ impl OldDataCheck {
         }
 
         if verdict.may_move {
-            return Ok(verdict.message);
+            return match unsupervised_run::check_movable(server, verdict.history) {
+                Ok(()) => Ok(verdict.message),
+                Err(why) => {
+                    Err(self.keep(ObstacleKind::Refused, &why.to_string(), server, waiting))
+                }
+            };
         }
         let kind = if verdict.needs_operator {
             ObstacleKind::Refused

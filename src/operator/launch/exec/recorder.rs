@@ -16,7 +16,7 @@ use super::{
     local_server::LocalServer,
     lookout::{self, AgentView},
     resume_record::{DataIdentity, HostIdentity, ResumeRecord, VERSION},
-    running_settings,
+    running_settings, unsupervised_run,
     voter_check::other_voters,
 };
 use crate::{
@@ -47,6 +47,8 @@ pub(super) struct Recorder {
     agent: watch::Sender<AgentView>,
     /// The time since which the agent has been missing or unable to decide.
     silent_since: Option<Instant>,
+    /// Whether that time is set.
+    is_silent: watch::Sender<bool>,
 }
 
 impl Recorder {
@@ -69,14 +71,20 @@ impl Recorder {
             has_warned: false,
             agent,
             silent_since: None,
+            is_silent: watch::Sender::new(false),
         })
     }
 
     /// Returns only if the server must stop, with the reason.
     pub(super) async fn run(&mut self, api: &ApiFlags) -> String {
         let lookout = Box::pin(lookout::watch(self.server.clone(), self.agent.subscribe()));
+        let absence = Box::pin(unsupervised_run::watch(
+            self.server.clone(),
+            self.is_silent.subscribe(),
+        ));
         tokio::select! {
             why = Box::pin(self.follow_agent(api)) => why,
+            never = absence => match never {},
             why = lookout => why,
         }
     }
@@ -91,6 +99,7 @@ impl Recorder {
         } else {
             self.silent_since.get_or_insert(now());
         }
+        self.is_silent.send_replace(!can_decide);
         let is_given_up = self
             .silent_since
             .is_some_and(|since| now() >= since + AGENT_GRACE);
@@ -162,12 +171,11 @@ impl Recorder {
             .ok();
     }
 
-    /// Notes that the agent agrees with the running server, and removes the lookout's marker.
+    /// Notes that the agent agrees with the running server, and ends any run without it.
     async fn confirm(&mut self) {
         self.is_confirmed = true;
-        // From here on, the agent knows which voters this server outlives.
-        let dir = self.server.dirs.dir.clone();
-        spawn_blocking(move || lookout::keep_data(&dir, false))
+        let server = self.server.clone();
+        spawn_blocking(move || unsupervised_run::end(&server))
             .await
             .ok();
     }

@@ -14,14 +14,14 @@ use std::{
 use chronik_core::bootstrap::ClusterId;
 use chronik_rules::{
     disaster_recovery::{Instruction, LastBackup, Restoration, Shutdown, Staged, Task},
-    launch::{EtcdClusterId, Obstacle, ObstacleKind},
+    launch::{EtcdClusterId, Obstacle, ObstacleKind, unshared_writes::ClusterHistory},
 };
 use futures_util::StreamExt as _;
 use tokio::time::timeout;
 
 use super::{
     local_server::{LocalServer, now},
-    old_data,
+    old_data, unsupervised_run,
 };
 use crate::{
     api::{self, backup::BackupEntry},
@@ -71,6 +71,8 @@ pub(super) struct Restorer {
     is_urgent: Option<bool>,
     /// The cluster that a staged one replaces, according to the agent's last instruction.
     replaces: Option<EtcdClusterId>,
+    /// What has become of the local data's cluster, according to the same instruction.
+    history: ClusterHistory,
     has_exported: bool,
     /// The number of attempts to stage that took longer than [`LONG_ATTEMPT`].
     long_attempts: u32,
@@ -127,6 +129,7 @@ impl Restorer {
             failure: None,
             is_urgent: None,
             replaces: None,
+            history: ClusterHistory::Unknown,
             has_exported: false,
             long_attempts: 0,
             failed_attempts: 0,
@@ -170,6 +173,7 @@ impl Restorer {
         let instruction = send(client, &report).await.unwrap_or_default();
         self.is_urgent = Some(instruction.is_urgent);
         self.replaces = instruction.replaces;
+        self.history = instruction.history;
 
         // The agent wants a backup of the stopped server's data. That is tried once, and changes no data.
         if instruction.last_backup == Some(LastBackup::Export) && !self.has_exported {
@@ -298,7 +302,8 @@ impl Restorer {
                 if !may_have_data {
                     return None;
                 }
-                let result = self.move_aside(&report);
+                let result = unsupervised_run::check_movable(&self.server, self.history)
+                    .and_then(|()| self.move_aside(&report));
                 Some(result.map(|moved| format!("a recovery has replaced the cluster{moved}")))
             }
             // The server is not running.
@@ -360,6 +365,7 @@ impl Restorer {
         };
         self.is_urgent = Some(instruction.is_urgent);
         self.replaces = instruction.replaces;
+        self.history = instruction.history;
 
         // Without a task, no recovery is in progress. With a store, whatever an earlier one has staged is removed once
         // the agent's instruction is no longer urgent.
@@ -629,6 +635,10 @@ impl Restorer {
         mut report: LauncherReport,
     ) -> io::Result<String> {
         self.check_movable(report.is_running)?;
+        // A backup may take the place of data that an earlier recovery has left behind.
+        if restoration.backup.is_some() && !report.is_running {
+            unsupervised_run::check_movable(&self.server, self.history)?;
+        }
 
         // `prepare` begins by removing whatever was staged before.
         report.staged = None;

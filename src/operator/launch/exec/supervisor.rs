@@ -40,6 +40,7 @@ use super::{
     resume_record::ResumeRecord,
     space,
     tls::{ServerTls, has_started_badly},
+    unsupervised_run,
 };
 use crate::{
     api::server_launch::LaunchReport,
@@ -215,15 +216,19 @@ impl Server {
 
         let outcome = self.during(watching).await;
         match outcome {
-            Ok(cause) => self.restart(cause, bad_starts, api, output).await,
+            Ok(cause) => self.restart(cause, &server, bad_starts, api, output).await,
             Err(Interruption::Exited(status)) => status,
             // A last backup needs a store. Without one, the signal is only passed on.
-            Err(Interruption::Stop(signal)) => match &restorer {
-                Some(restorer) if restorer.has_store => {
-                    Box::pin(self.shut_down(signal, restorer, api, output)).await
-                }
-                Some(_) | None => self.stop(signal, std::future::pending::<()>).await,
-            },
+            Err(Interruption::Stop(signal)) => {
+                let status = match &restorer {
+                    Some(restorer) if restorer.has_store => {
+                        Box::pin(self.shut_down(signal, restorer, api, output)).await?
+                    }
+                    Some(_) | None => self.stop(signal, std::future::pending::<()>).await?,
+                };
+                record_stop(&server, status).await;
+                Ok(status)
+            }
         }
     }
 
@@ -232,6 +237,7 @@ impl Server {
     async fn restart(
         &mut self,
         cause: RestartCause,
+        server: &Arc<LocalServer>,
         bad_starts: u32,
         api: &ApiFlags,
         output: &mut Output<'_>,
@@ -266,7 +272,8 @@ impl Server {
         send_signal(&self.child, Signal::TERM);
         let interruption = self.during(sleep(stop_timeout)).await;
         send_signal(&self.child, Signal::KILL);
-        self.child.wait().await?;
+        let status = self.child.wait().await?;
+        record_stop(server, status).await;
         if let Err(Interruption::Stop(_)) = interruption {
             return Ok(ExitStatus::default());
         }
@@ -365,6 +372,14 @@ impl Server {
                 result = &mut work => return Ok(result),
             }
         }
+    }
+}
+
+/// Records a clean stop, unless the server has failed or was killed. etcd raises the signal again once it has shut down.
+async fn record_stop(server: &Arc<LocalServer>, status: ExitStatus) {
+    let mut signals = STOPPING.iter().map(|signal| signal.as_raw());
+    if status.success() || signals.any(|signal| status.signal() == Some(signal)) {
+        unsupervised_run::record_clean_stop(server).await;
     }
 }
 

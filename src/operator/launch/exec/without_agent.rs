@@ -17,7 +17,7 @@ use super::{
     server_config::ServerConfigArgs,
     supervisor::Supervised,
     tls::{self, ServerTls},
-    voter_check,
+    unsupervised_run, voter_check,
 };
 use crate::{
     api,
@@ -248,6 +248,8 @@ impl RecordedServer {
         let restorer = record
             .has_store
             .and_then(|has_store| Restorer::new(server.clone(), has_store));
+        unsupervised_run::record_start(&server).await;
+
         // Until the agent agrees with this start, the recorder stops the server if the agent finds it unsafe.
         let is_confirmed = false;
         let recorder = Recorder::new(server.clone(), &decision, record.has_store, is_confirmed);

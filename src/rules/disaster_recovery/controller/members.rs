@@ -215,6 +215,7 @@ fn successor(record: &ClusterRecord, view: &View<'_>) -> Option<ClusterRecord> {
         index: None,
         undo_backup: None,
         is_local: true,
+        last_known: None,
     };
     Some(ClusterRecord {
         cluster_id,

@@ -18,7 +18,7 @@ use crate::{
         record::{ClusterRecord, Encoding, RecordedMember},
         request::{Plan, Request},
     },
-    launch::EtcdClusterId,
+    launch::{EtcdClusterId, unshared_writes::ClusterHistory},
 };
 
 /// Work for the caller. Actions run concurrently. If an action "ends with" an event, the caller must pass that event to
@@ -168,6 +168,9 @@ pub struct Instruction {
     /// The etcd cluster that a staged one replaces, if the backup store records it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replaces: Option<EtcdClusterId>,
+    /// What has become of the cluster of the launcher's data, according to the backup store.
+    #[serde(default)]
+    pub history: ClusterHistory,
 }
 
 /// The launcher's part in a backup of a stopping or stopped server.

@@ -539,6 +539,7 @@ fn recovered() -> Recovered {
         backup: None,
         index: None,
         undo_backup: None,
+        last_known: None,
     }
 }
 

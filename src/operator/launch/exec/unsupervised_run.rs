@@ -1,0 +1,140 @@
+//! Keeps the record of an [`UnsupervisedRun`] beside the data, and checks it before the data is moved aside.
+//!
+//! The record is the content of the marker that `eject` leaves empty. Any other content, such as the line that releases
+//! 0.6.0 and 0.7.0 write, keeps the data in place whatever its log shows. Those releases treat the record in the same way.
+
+use std::{
+    convert::Infallible,
+    fs,
+    io::{self, Write as _},
+    sync::Arc,
+    time::Duration,
+};
+
+use chronik_rules::launch::{
+    successors::AGENT_GRACE,
+    unshared_writes::{ClusterHistory, LogPosition, UnsupervisedRun},
+};
+use tokio::{
+    sync::watch,
+    task::spawn_blocking,
+    time::{sleep, timeout},
+};
+
+use super::local_server::LocalServer;
+use crate::servers::launch::agentless_marker::{self, Marker};
+
+/// How long a hung disk may delay a start or a stop of the server.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Records that the server is about to start without its agent. A failure only warns, because the cluster may need it.
+pub(super) async fn record_start(server: &Arc<LocalServer>) {
+    write(server, |server| {
+        let run = match agentless_marker::read(&server.dirs.dir) {
+            Marker::Missing => UnsupervisedRun::begin(position(server)),
+            Marker::Run(mut run) => {
+                run.handle_restart();
+                run
+            }
+            Marker::Unconditional => return Ok(()),
+        };
+        agentless_marker::write(&server.dirs.dir, run)
+    })
+    .await;
+}
+
+/// Begins a run whenever the agent of the running server has been silent for [`AGENT_GRACE`].
+pub(super) async fn watch(
+    server: Arc<LocalServer>,
+    mut is_silent: watch::Receiver<bool>,
+) -> Infallible {
+    while is_silent.wait_for(|is_silent| *is_silent).await.is_ok() {
+        let recording = record_absence(&server);
+        let answer = async { is_silent.wait_for(|is_silent| !is_silent).await.is_ok() };
+        tokio::select! {
+            () = recording => {}
+            _ = answer => {}
+        }
+    }
+    std::future::pending().await
+}
+
+/// Writes the record after the grace period, and again if it is missing. The writes of that period count too, so the
+/// position is read first.
+async fn record_absence(server: &Arc<LocalServer>) {
+    let reader = server.clone();
+    let reading = spawn_blocking(move || position(&reader));
+    sleep(AGENT_GRACE).await;
+    let run = UnsupervisedRun::begin(reading.await.ok().flatten());
+
+    loop {
+        write(server, move |server| {
+            match agentless_marker::read(&server.dirs.dir) {
+                Marker::Missing => agentless_marker::write(&server.dirs.dir, run),
+                Marker::Run(_) | Marker::Unconditional => Ok(()),
+            }
+        })
+        .await;
+        sleep(RETRY_INTERVAL).await;
+    }
+}
+
+/// Records that the server has shut down on request.
+pub(super) async fn record_clean_stop(server: &Arc<LocalServer>) {
+    write(server, |server| {
+        let Marker::Run(mut run) = agentless_marker::read(&server.dirs.dir) else {
+            return Ok(());
+        };
+        run.handle_clean_stop();
+        agentless_marker::write(&server.dirs.dir, run)
+    })
+    .await;
+}
+
+/// Ends any run, because the agent has accepted the data. From here on, it knows which voters this server outlives.
+pub(super) fn end(server: &LocalServer) {
+    let dir = &server.dirs.dir;
+    if matches!(agentless_marker::read(dir), Marker::Run(_)) || agentless_marker::is_legacy(dir) {
+        fs::remove_file(agentless_marker::path(dir)).ok();
+    }
+}
+
+/// Fails if the stopped server's data must stay in place, given what has become of its cluster.
+pub(super) fn check_movable(server: &LocalServer, history: ClusterHistory) -> io::Result<()> {
+    let dir = &server.dirs.dir;
+    let Marker::Run(run) = agentless_marker::read(dir) else {
+        return Ok(());
+    };
+    // The marker outlasts a move, until the next start.
+    let is_blank = server.data.inspect().is_ok_and(|found| !found.has_state);
+
+    if !is_blank && run.may_have_unshared_writes(server.stored_log(), history) {
+        return Err(agentless_marker::refusal(dir));
+    }
+    Ok(())
+}
+
+fn position(server: &LocalServer) -> Option<LogPosition> {
+    Some(server.stored_log()?.position)
+}
+
+/// Makes `change` for a kind of server that can be recovered while it runs without its agent.
+async fn write(
+    server: &Arc<LocalServer>,
+    change: impl FnOnce(&LocalServer) -> io::Result<()> + Send + 'static,
+) {
+    if server.peer_inspection().is_none() {
+        return;
+    }
+
+    let server = server.clone();
+    let writing = spawn_blocking(move || change(&server));
+    if let Ok(Ok(Err(error))) = timeout(WRITE_TIMEOUT, writing).await {
+        writeln!(
+            io::stderr(),
+            "chronik-agent: warning: cannot record that the server runs without its agent: {error}"
+        )
+        .ok();
+    }
+}
