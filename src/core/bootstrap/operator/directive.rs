@@ -67,7 +67,7 @@ pub struct Directive {
     /// Sequence number among the operator commands issued at that node.
     #[n(2)]
     pub number: u64,
-    /// For a command about clusters, the others that the issuing node already knew, and that this one overrules.
+    /// For a command about clusters, those of the issuing node's earlier ones that this one overrules.
     #[n(3)]
     pub seen: BTreeSet<DirectiveId>,
     /// The operator who issued this order.
@@ -317,6 +317,31 @@ impl DirectiveAction {
     pub(crate) fn is_about_clusters(&self) -> bool {
         matches!(self, Self::Keep { .. } | Self::Over(_))
     }
+
+    /// Returns the [`Directive::seen`] of a new directive with this action. Only commands about clusters overrule each
+    /// other.
+    ///
+    /// Each recovery issues an `Over`, so listing all earlier ones would make the state grow quadratically. An `Over`
+    /// therefore leaves out any `Over` that a stored directive already overrules. A peer that still lacks that directive
+    /// can at worst show a cluster as disputed.
+    pub(crate) fn overruled_among(
+        &self,
+        stored: &BTreeMap<DirectiveId, Signed<Directive>>,
+    ) -> BTreeSet<DirectiveId> {
+        if !self.is_about_clusters() {
+            return BTreeSet::new();
+        }
+
+        let mut seen = BTreeSet::new();
+        for (id, earlier) in stored {
+            let are_both_over = matches!((self, &earlier.said), (Self::Over(_), Self::Over(_)));
+            let is_redundant = are_both_over && is_overruled(id, stored);
+            if earlier.said.is_about_clusters() && !is_redundant {
+                seen.insert(*id);
+            }
+        }
+        seen
+    }
 }
 
 #[cfg(test)]
@@ -327,6 +352,42 @@ mod tests {
     struct Keep(u8);
     struct GiveUp(u8);
     struct HasSeen<'a>(&'a [&'a Directive]);
+
+    /// The `Keep` is concurrent with all of them, and so revives its cluster only if that cluster's `Over` is overruled.
+    #[test]
+    fn each_recovery_names_only_the_one_before_it_and_yet_overrules_all() {
+        let mut stored = BTreeMap::new();
+        for cluster in 1..=20 {
+            let said = DirectiveAction::Over([cluster; 16].into());
+            let directive = Directive {
+                seen: said.overruled_among(&stored),
+                said,
+                node: id(1),
+                number: cluster.into(),
+                by: Author::default(),
+            };
+            assert_eq!(directive.seen.len(), usize::from(cluster > 1));
+            stored.insert(directive.id(), signed(1, directive));
+        }
+
+        let keep = DirectiveAction::Keep {
+            kept: [3; 16].into(),
+            given_up: BTreeSet::new(),
+        };
+        assert_eq!(keep.overruled_among(&stored).len(), 20);
+
+        let concurrent = Directive {
+            said: keep,
+            node: id(2),
+            number: 1,
+            seen: BTreeSet::new(),
+            by: Author::default(),
+        };
+        stored.insert(concurrent.id(), signed(2, concurrent));
+        let effects = DirectiveEffects::compute(&stored);
+        assert_eq!(effects.ended_clusters().count(), 19);
+        assert!(!effects.retired_clusters.contains(&[3; 16].into()));
+    }
 
     fn issued_at(
         node: usize,

@@ -452,19 +452,11 @@ impl PaxosInstance {
             .map(|directive| directive.number)
             .max();
 
-        // Only commands about clusters overrule each other.
-        let mut seen = BTreeSet::new();
-        for (id, earlier) in directives {
-            if action.is_about_clusters() && earlier.said.is_about_clusters() {
-                seen.insert(*id);
-            }
-        }
-
         let directive = Directive {
+            seen: action.overruled_among(directives),
             said: action,
             node: me,
             number: last_own_number.unwrap_or(0) + 1,
-            seen,
             by,
         };
         Some(Signed::new(&self.record.key, name, directive))
