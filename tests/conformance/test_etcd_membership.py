@@ -4,7 +4,7 @@ import re
 
 import pytest
 from cluster import documented
-from hosts import REPO, eventually, time_limit
+from hosts import FIND_ETCD, REPO, eventually, time_limit
 
 KEY = "--encrypt-key-file /etc/chronik-agent/key"
 SECRET = "/etc/chronik-agent/secret"
@@ -146,6 +146,35 @@ def test_spare_replaces_a_stopped_host_with_the_shipped_unit(cluster):
     stopped.destroy()
     cluster.wait_for_voters()
     writer.verify()
+
+
+@pytest.mark.nightly
+def test_spare_needs_no_command_after_a_restart_or_without_its_data(cluster):
+    cluster.agent_flags += " --voters 3"
+    cluster.bootstrap()
+    spare = cluster.add_spare()
+
+    def wait_until_caught_up():
+        eventually(lambda: spare.check("chronik-agent health --for caught-up"))
+
+    # Cut off from the leader's agent, the restarted one cannot know that its server is a member.
+    wait_until_caught_up()
+    spare.kill()
+    spare.network(up=False)
+    spare.start()
+    eventually(lambda: spare.check(FIND_ETCD))
+    assert "member add" not in spare.log("server")
+    spare.network(up=True)
+    wait_until_caught_up()
+
+    spare.stop("server")
+    spare.check("mv /var/lib/etcd/member /var/lib/etcd/member.old")
+    spare.start()
+    for host in (spare, cluster.leader()):
+        eventually(lambda host=host: "is back without its data" in str(host.problems()))
+        assert f"start {spare}" not in str(host.problems())
+    wait_until_caught_up()
+    assert cluster.repairs("not_ready") == 1
 
 
 @pytest.mark.limits

@@ -13,6 +13,7 @@ use super::{
     absence_timers::AbsenceTimers,
     auto_replace::{self, Unmet},
     candidate::Timeout,
+    empty_hosts,
     facts::Facts,
     guard,
     layout::LayoutRules,
@@ -115,6 +116,17 @@ impl Decider {
                 .extract_if(.., |node, wait| waits_if_up.get(node) != Some(wait));
             for (node, _) in uncertain {
                 holds.insert(node, hold.clone());
+            }
+        }
+
+        // The usual advice, to start or replace the learner, does not suit a host that waits without its data.
+        for (_, learner) in observation.learners() {
+            let Some(host) = empty_hosts::host_of_emptied_learner(&policy, learner) else {
+                continue;
+            };
+            let is_host = |node: &NodeId| observation.agents.get(node) == Some(host);
+            for (node, _) in outcome.waits.extract_if(.., |node, _| is_host(node)) {
+                holds.insert(node, Hold::LearnerEmptied(learner.name.clone()));
             }
         }
 

@@ -1,4 +1,4 @@
-//! Finds the empty servers that stand in a voter's place, or could take it over.
+//! Finds the empty servers that stand in a member's place, or could take a voter's over.
 
 use super::{
     member_list::ClusterMemberEntry,
@@ -39,6 +39,17 @@ pub(super) fn emptied_host<'a>(
         }
     }
     None
+}
+
+/// Like [`emptied_host`], for a learner that has run and is now down. Its server cannot start again as that member.
+pub(super) fn host_of_emptied_learner<'a>(
+    policy: &PolicyEvaluator<'a>,
+    member: &ClusterMemberEntry,
+) -> Option<&'a Agent> {
+    if member.is_voter || member.is_up() || member.has_run != Some(true) {
+        return None;
+    }
+    emptied_host(policy, member)
 }
 
 /// Returns the agent whose empty server can take over from `voter`. In order of preference, that is the voter's own

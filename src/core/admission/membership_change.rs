@@ -66,7 +66,8 @@ pub enum Change {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Removal {
     /// The member is a newly added server that did not start within two minutes, or a learner that has been down for
-    /// that long. It may also be a slow or abandoned learner whose slot another server needs.
+    /// that long. It may also be a learner that has lost its data, or a slow or abandoned one whose slot another server
+    /// needs.
     NotUp,
     /// The voter is down, and automatic repair removes it. The wait before that depends on the cause.
     Gone,

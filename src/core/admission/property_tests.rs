@@ -444,9 +444,15 @@ fn check_removal(
                     .get(removed)
                     .is_some_and(|member| member.seen == ObservedHealth::Down)
             };
+            let has_lost_data = agent_of(observation, listed).is_some_and(|agent| {
+                agent.is_alive() && agent.is_proven && agent.server == AgentServerState::Lost
+            });
+            let is_emptied_learner =
+                !listed.is_voter && listed.has_run == Some(true) && has_lost_data;
+            let seconds = if is_emptied_learner { 30 } else { 120 };
             rule!(
-                continuous_duration(history, is_down) >= Duration::from_secs(120),
-                "the member must have been down for two minutes"
+                continuous_duration(history, is_down) >= Duration::from_secs(seconds),
+                "the member must have been down for two minutes, or an emptied learner for 30 s"
             );
         }
         Removal::Leaves => {

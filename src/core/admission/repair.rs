@@ -79,7 +79,8 @@ impl RepairRules<'_> {
     }
 
     /// Returns true if a learner or a newly added voter must be removed. That is so if it has been down for
-    /// [`STARTUP_TIMEOUT`], or if it is a slow or abandoned learner whose slot a reliable host is waiting for.
+    /// [`STARTUP_TIMEOUT`], or for [`DATA_LOST_TIMEOUT`] if it is a learner that has lost its data, or if it is a slow or
+    /// abandoned learner whose slot a reliable host is waiting for.
     ///
     /// A waiting host is reliable if its server has not recently been added in vain.
     fn is_failed_newcomer(&self, id: &ServerId, member: &ClusterMemberEntry) -> bool {
@@ -110,10 +111,12 @@ impl RepairRules<'_> {
         let Some(down_since) = policy.timers.not_up_since(id) else {
             return false;
         };
-        let timeout = if policy.rules.has(Rule::StartupGrace) {
-            STARTUP_TIMEOUT
-        } else {
+        let timeout = if !policy.rules.has(Rule::StartupGrace) {
             Duration::ZERO
+        } else if empty_hosts::host_of_emptied_learner(policy, member).is_some() {
+            DATA_LOST_TIMEOUT
+        } else {
+            STARTUP_TIMEOUT
         };
         policy.now >= down_since + timeout && policy.rules.has(Rule::RemoveNeverStarted)
     }

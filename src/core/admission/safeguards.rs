@@ -102,6 +102,9 @@ pub enum Hold {
     /// Another cluster has the same name, and the joining server's agent has not selected this one.
     #[doc(hidden)]
     TwoClusters,
+    /// The learner of this name has lost its data, so its host can join only after its removal.
+    #[doc(hidden)]
+    LearnerEmptied(String),
     /// The member is down, and a condition for its safe replacement does not hold.
     #[doc(hidden)]
     #[non_exhaustive]
@@ -153,6 +156,7 @@ impl Hold {
             Self::UnsupportedVersion(_) => "unsupported_version",
             Self::DataDiffers => "data_differs",
             Self::TwoClusters => "two_clusters",
+            Self::LearnerEmptied(_) => "learner_emptied",
             Self::BackingOff => "backing_off",
             Self::MaintenanceTurn(_) => "maintenance_turn",
             Self::Reassignment { .. }
@@ -210,6 +214,7 @@ impl Hold {
             Self::IncompatibleVersion(mismatch) => format!("the joining server's {mismatch}"),
             Self::DataDiffers => "the members hold different data".to_owned(),
             Self::TwoClusters => "two clusters have the same name".to_owned(),
+            Self::LearnerEmptied(name) => format!("the learner {name} is back without its data"),
             Self::BackingOff => {
                 "the joining server was added repeatedly, but did not start or catch up".to_owned()
             }
@@ -274,6 +279,10 @@ impl Hold {
             Self::UnsupportedVersion(_) => "see \"Versions\" in chronik.md".to_owned(),
             Self::DataDiffers => "see \"Voters with different data\" in runbook.md".to_owned(),
             Self::TwoClusters => "see \"Split brain\" in runbook.md".to_owned(),
+            Self::LearnerEmptied(_) => {
+                "no action is needed: the agents remove it, and its host then joins again"
+                    .to_owned()
+            }
             Self::BackingOff => {
                 "fix the error in the server's log; it is added again within ten minutes".to_owned()
             }

@@ -138,6 +138,8 @@ pub const VOTER_WAITS: &[Entry] = &[
         "Wait"),
     ("last_voter", "The last voter cannot be removed",
         "Add another voter first"),
+    ("learner_emptied", "The learner has lost its data, and is removed before its host joins again",
+        "Wait"),
     ("learner_first", "Another learner must be promoted first",
         "Wait"),
     ("member_unknown", "The change depends on a member that cannot be checked",

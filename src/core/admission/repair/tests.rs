@@ -4,7 +4,8 @@ use std::time::Instant;
 
 use super::*;
 use crate::admission::{
-    Admission, AgentServerState, ClusterObservation, ObservedHealth, RepairInputs, Safeguards,
+    Admission, AgentServerState, ClusterObservation, Hold, ObservedHealth, RepairInputs,
+    Safeguards,
     fixture::{self, CHRONIK, ETCD, ZOOKEEPER, id, mark_down, member, member_entry},
 };
 
@@ -130,6 +131,42 @@ fn each_cause_has_its_default_timeout() {
     ] {
         let expected = (seconds, cause, "remove c, which is gone".to_owned());
         assert_eq!(Poller::new().run(&observation, 700), Some(expected));
+    }
+}
+
+#[test]
+fn spare_without_its_data_is_removed_sooner_than_one_that_may_still_start() {
+    let emptied = Some("learner_emptied");
+    for (has_run, server, is_empty, seconds, code) in [
+        (Some(true), AgentServerState::Waiting, true, 30, emptied),
+        (Some(true), AgentServerState::Waiting, false, 120, None),
+        // This server has started, and is copying the data.
+        (Some(true), AgentServerState::Unknown, true, 120, None),
+        (Some(false), AgentServerState::Waiting, true, 120, None),
+        (None, AgentServerState::Waiting, true, 120, None),
+    ] {
+        let mut observation = with_spare();
+        mark_down(&mut observation, 3, false);
+        let spare = observation.list.members.get_mut(&member(3)).unwrap();
+        spare.has_run = has_run;
+        observation.agents.get_mut(&id(3)).unwrap().server = server;
+
+        let mut admission = Admission::default();
+        if is_empty {
+            admission.decider.facts.repair.empty_servers.insert(id(3));
+        }
+        let start = fixture::start();
+        let mut reconcile_at = |second| {
+            let now = start + Duration::from_secs(second);
+            admission.reconcile(&observation, &Safeguards::default(), now)
+        };
+
+        let (_, holds) = reconcile_at(0);
+        let removed_at = (1..200).find(|second| reconcile_at(*second).0.step.is_some());
+
+        let case = format!("{has_run:?}, {server:?}, {is_empty}");
+        assert_eq!(holds.get(&id(3)).map(Hold::code), code, "{case}");
+        assert_eq!(removed_at, Some(seconds), "{case}");
     }
 }
 

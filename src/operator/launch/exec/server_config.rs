@@ -473,7 +473,9 @@ impl ServerConfigArgs {
         }
 
         // A joining server that has not been added to the cluster yet gets the template's instructions as a note.
+        // One with data has started before. If it is a spare, its agent may not have heard yet that it is a member.
         if let Some(instructions) = rules.join_instructions
+            && !has_data
             && renderer.needs_admission()
         {
             notes.push(renderer.render(&name, instructions)?);
