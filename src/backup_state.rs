@@ -35,6 +35,10 @@ pub(crate) struct LauncherReport {
     pub(crate) is_running: bool,
     /// The absolute paths of the server's data and log directories.
     pub(crate) paths: Vec<String>,
+    /// The same without symbolic links; null where a link leads nowhere. For a running server, these are the
+    /// directories in which it started.
+    #[serde(default)]
+    pub(crate) resolved_paths: Vec<Option<String>>,
     /// Their places among the mounts.
     pub(crate) dirs: Vec<DirLocation>,
     /// The server's id; null if it has no readable data.

@@ -25,6 +25,13 @@ pub(crate) fn locate(dir: &Path) -> Option<DirLocation> {
     )
 }
 
+/// Returns the absolute path of `dir` without symbolic links. `dir` need not exist, but the result is `None` if a link on
+/// the way leads nowhere.
+pub(crate) fn real_path(dir: &Path) -> Option<PathBuf> {
+    let dangling_links = 0;
+    resolve(&std::path::absolute(dir).ok()?, dangling_links)
+}
+
 /// Returns the space that an unprivileged process can still use in `dir`.
 pub(crate) fn free_bytes(dir: &Path) -> std::io::Result<u64> {
     let space = rustix::fs::statvfs(dir)?;
@@ -51,5 +58,33 @@ fn resolve(path: &Path, links_left: u32) -> Option<PathBuf> {
     match fs::read_link(&path) {
         Ok(target) => resolve(&parent.join(target), links_left.checked_sub(1)?),
         Err(_) => Some(path),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn real_path_ignores_the_spelling_but_not_a_dangling_link() {
+        let temp = tempfile::tempdir().unwrap();
+        let root = temp.path().canonicalize().unwrap();
+        fs::create_dir(root.join("data")).unwrap();
+        symlink("data", root.join("link")).unwrap();
+        symlink("unmounted/data", root.join("dangling")).unwrap();
+
+        for (spelling, expected) in [
+            ("data/", Some("data")),
+            ("./data/../link/", Some("data")),
+            ("link/missing/", Some("data/missing")),
+            ("dangling", None),
+            ("dangling/", None),
+            ("dangling/wal", None),
+        ] {
+            let expected = expected.map(|path| root.join(path));
+            assert_eq!(real_path(&root.join(spelling)), expected, "{spelling}");
+        }
     }
 }

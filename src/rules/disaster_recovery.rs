@@ -24,6 +24,7 @@
 
 mod choice;
 mod controller;
+mod data_dirs;
 mod evidence;
 mod local;
 #[cfg(test)]
@@ -47,6 +48,7 @@ pub use self::{
         },
         view::{ServerFacts, Settings, View, instance_of, peers},
     },
+    data_dirs::{DataDirs, ResolvedDirs},
     evidence::{
         Census, DataCopy, HostReport, Job, LogEnd, Peer, Question, ServerState, StoredBackup,
     },

@@ -35,6 +35,7 @@ mod tests {
             ("recovery-1-owned", true),
             ("recovery-1-extended", true),
             ("recovery-1-last-known", true),
+            ("recovery-1-resolved", true),
         ] {
             let golden = Path::new(env!("CARGO_MANIFEST_DIR"))
                 .join("tests/golden")

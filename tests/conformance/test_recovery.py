@@ -218,6 +218,41 @@ def test_hosts_report_the_loss_and_a_corrupt_backup_is_skipped(cluster):
     assert [it["id"] for it in hosts[0].api("/v1/backups")["backups"] if it["corrupt"]] == [bad]
 
 
+@pytest.mark.nightly
+def test_empty_directory_is_proof_under_any_spelling_but_not_behind_a_changed_link(cluster):
+    cluster.agent_flags += " --auto-recover"
+    survivor, respelled, linked = (cluster.add_host() for _ in range(3))
+    linked.check("mkdir -m 700 /var/lib/real /var/lib/other && ln -s real /var/lib/etcd")
+    hosts = cluster.bootstrap()
+    eventually(lambda: [bool(member.get("resolved")) for member in record(survivor)["members"]] == [True] * 3)
+    cluster.kind.write(survivor, 1)
+
+    # The running server keeps its directory, so the record must not follow the link.
+    members = record(survivor)["members"]
+    linked.check("ln -sfn other /var/lib/etcd")
+    consistently(lambda: record(survivor)["members"] == members, 4)
+
+    for host in hosts[1:]:
+        host.kill("server")
+    respelled.check("rm -r /var/lib/etcd/member")
+    respelled.edit("server", "/var/lib/etcd", "/var/lib/etcd/")
+    for host in hosts[1:]:
+        host.start()
+    wait_until_blocked(survivor, f"{linked} lacks the data, but may have it in another directory")
+
+    linked.kill("server")
+    linked.check("ln -sfn unmounted/etcd /var/lib/etcd")
+    linked.start()
+    wait_until_blocked(survivor, f"no `exec` on {linked} reports its data")
+
+    linked.kill("server")
+    linked.check("rm -r /var/lib/real/member")
+    linked.edit("server", "/var/lib/etcd", "/var/lib/real")
+    linked.start()
+    assert_recovered(cluster, f"the data of {survivor}")
+    assert cluster.kind.read(linked) == {1}
+
+
 @pytest.mark.smoke
 def test_one_command_recovers_from_a_spare_and_the_old_majority_stays_down(cluster):
     voters = cluster.bootstrap()

@@ -9,7 +9,10 @@ use chronik_core::{bootstrap::ClusterId, node::NodeId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::record::{ClusterRecord, Deployment, Encoding, RecordedMember, Restoration};
+use super::{
+    data_dirs::DataDirs,
+    record::{ClusterRecord, Deployment, Encoding, RecordedMember, Restoration},
+};
 use crate::survivors::UnmanagedMajority;
 
 /// The time in which a host normally reads a record and stops its server.
@@ -22,7 +25,8 @@ pub struct HostReport {
     pub token: Option<u64>,
     /// As in [`RecordedMember`].
     pub host: Option<String>,
-    pub paths: Option<String>,
+    #[serde(flatten)]
+    pub dirs: DataDirs,
     pub server: ServerState,
     pub data: Option<DataCopy>,
     /// The reason why this host has failed to restore, or would.
@@ -284,7 +288,8 @@ impl Evidence {
         }
 
         // A report without the data proves its loss only if it is about the recorded directories and instance.
-        let is_same_place = peer.report.paths == member.paths && peer.instance == member.instance;
+        let is_same_place =
+            peer.report.dirs.are_same_as(&member.dirs) && peer.instance == member.instance;
         if is_same_place || peer.report.has_current_data(&self.record) {
             return None;
         }

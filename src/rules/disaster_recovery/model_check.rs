@@ -34,6 +34,8 @@ enum Mutant {
     ForgetsRecordOnRestart,
     IgnoresIndexes,
     IgnoresPaths,
+    IgnoresLinks,
+    IgnoresMounts,
     TrustsStaleReports,
     SkipsObjectionPeriod,
     IgnoresLogEnds,
@@ -54,6 +56,15 @@ enum Place {
     /// The instance is terminated, and its volume can return on another.
     Detached,
     Destroyed,
+}
+
+/// The reason why a launcher sees an empty directory in place of its data.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+enum Misdirection {
+    OtherPath,
+    RepointedLink,
+    DanglingLink,
+    RespelledWithoutVolume,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
@@ -77,6 +88,7 @@ struct Host {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct World {
     hosts: [Host; HOSTS],
+    misdirection: Misdirection,
     records: Vec<ClusterRecord>,
     faults_left: u8,
     lapses_left: u8,
@@ -101,6 +113,13 @@ fn node(host: usize) -> NodeId {
 
 fn original() -> ClusterId {
     [0xFF; 16].into()
+}
+
+fn usual_dirs() -> ResolvedDirs {
+    ResolvedDirs {
+        paths: Some(String::new()),
+        mounts: String::new(),
+    }
 }
 
 fn deployment() -> Deployment {
@@ -147,6 +166,37 @@ impl Model {
         host.is_running && (!is_with(host) || present > self.voters.len() / 2)
     }
 
+    /// Returns the directories that a launcher reports. The recorded spelling is `None`.
+    fn dirs(&self, misdirection: Option<Misdirection>) -> DataDirs {
+        let other = || "other".to_owned();
+        let mut spelling = None;
+        let mut resolved = usual_dirs();
+        match misdirection {
+            Some(Misdirection::OtherPath) if self.mutant != Some(Mutant::IgnoresPaths) => {
+                spelling = Some(other());
+                resolved.paths = Some(other());
+            }
+            Some(Misdirection::RepointedLink) => resolved.paths = Some(other()),
+            Some(Misdirection::DanglingLink) => resolved.paths = None,
+            Some(Misdirection::RespelledWithoutVolume) => {
+                spelling = Some(other());
+                resolved.mounts = other();
+            }
+            Some(Misdirection::OtherPath) | None => {}
+        }
+
+        if self.mutant == Some(Mutant::IgnoresLinks) {
+            resolved.paths = usual_dirs().paths;
+        }
+        if self.mutant == Some(Mutant::IgnoresMounts) {
+            resolved.mounts = usual_dirs().mounts;
+        }
+        DataDirs {
+            paths: spelling,
+            resolved: Some(resolved),
+        }
+    }
+
     fn local(&self, world: &World, at: usize) -> LocalHost {
         let host = &world.hosts[at];
         let server = match host.is_running {
@@ -155,8 +205,7 @@ impl Model {
             false => ServerState::Stopped,
         };
         let has_index = self.mutant != Some(Mutant::IgnoresIndexes);
-        let paths =
-            (host.is_misdirected && self.mutant != Some(Mutant::IgnoresPaths)).then(String::new);
+        let dirs = self.dirs(host.is_misdirected.then_some(world.misdirection));
         let data = host
             .data
             .filter(|_| !host.is_misdirected)
@@ -181,7 +230,7 @@ impl Model {
             report: HostReport {
                 server,
                 data,
-                paths,
+                dirs,
                 can_export: Some(true),
                 ..HostReport::default()
             },
@@ -596,6 +645,10 @@ fn initial_world(hosts: [(Place, Option<u64>); HOSTS]) -> World {
     let member = |host: usize| RecordedMember {
         node: Some(node(host)),
         votes: true,
+        dirs: DataDirs {
+            paths: None,
+            resolved: Some(usual_dirs()),
+        },
         instance: Some(host.to_string()),
         ..RecordedMember::default()
     };
@@ -618,6 +671,7 @@ fn initial_world(hosts: [(Place, Option<u64>); HOSTS]) -> World {
             deployment: Some(deployment()),
             ..record.unwrap()
         }],
+        misdirection: Misdirection::OtherPath,
         faults_left: 2,
         lapses_left: 0,
         requests_left: None,
@@ -698,6 +752,22 @@ fn wrong_data_directory_is_not_proof() {
         Mutant::IgnoresPaths,
         "a better copy",
     );
+}
+
+#[test]
+fn path_that_no_longer_leads_to_the_data_is_not_proof() {
+    for (misdirection, mutant) in [
+        (Misdirection::RepointedLink, Mutant::IgnoresLinks),
+        (Misdirection::DanglingLink, Mutant::IgnoresLinks),
+        (Misdirection::RespelledWithoutVolume, Mutant::IgnoresMounts),
+    ] {
+        let world = World {
+            misdirection,
+            faults_left: 0,
+            ..initial_world([(Place::Connected, Some(3)), GONE, GONE, BLANK])
+        };
+        check_from(&[0, 1, 2], world, mutant, "a better copy");
+    }
 }
 
 #[test]

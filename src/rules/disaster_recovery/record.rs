@@ -6,6 +6,7 @@ use chronik_core::{bootstrap::ClusterId, node::NodeId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::data_dirs::DataDirs;
 use crate::launch::{
     EtcdClusterId,
     unshared_writes::{ClusterHistory, LogPosition},
@@ -76,8 +77,8 @@ pub struct RecordedMember {
     pub votes: bool,
     /// A digest that identifies the host even after its agent has lost its state.
     pub host: Option<String>,
-    /// A digest of the paths of its data and log directories.
-    pub paths: Option<String>,
+    #[serde(flatten)]
+    pub dirs: DataDirs,
     /// The cloud instance, as `PROVIDER:ID`.
     pub instance: Option<String>,
     /// The provider's references to the instance's volumes; `None` if they are unknown.

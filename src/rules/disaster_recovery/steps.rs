@@ -404,7 +404,7 @@ impl Evidence {
             name,
             votes: true,
             host: report.host,
-            paths: report.paths,
+            dirs: report.dirs,
             instance,
             // The controller looks the volumes up before it writes the record.
             volumes: None,

@@ -1,12 +1,12 @@
 //! Translates the agent's state and the reports of `exec` for the controller.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, path::PathBuf, sync::Arc};
 
 use chronik_core::bootstrap::BootstrapPolicy;
 use chronik_core::succession::digest;
 use chronik_providers::text::abridged;
 use chronik_rules::disaster_recovery::{
-    self, Deployment, Launcher, RecordedMember, ServerFacts, Settings, View,
+    self, Deployment, Launcher, RecordedMember, ResolvedDirs, ServerFacts, Settings, View,
 };
 
 use crate::{
@@ -153,6 +153,7 @@ impl Observer {
             is_running: report.is_running,
             host: self.host_digest(&report, snapshot),
             paths: digest(&report.paths.join("\n")),
+            resolved: resolved_dirs(&report),
             is_unreadable: report.is_unreadable || server_id.is_err(),
             server_id: server_id.unwrap_or_default(),
             index: report.index,
@@ -178,16 +179,34 @@ impl Observer {
             // A StatefulSet runs at most one pod of a name, and only with its claim.
             self.config.flags.statefulset.clone()?
         } else {
-            let mounts: Vec<_> = launcher
-                .dirs
-                .iter()
-                .map(|dir| (&dir.mount_point, &dir.path_in_volume))
-                .collect();
-            serde_json::to_string(&(&snapshot.myself()?.endpoints, mounts)).ok()?
+            serde_json::to_string(&(&snapshot.myself()?.endpoints, mounts(launcher))).ok()?
         };
 
         let machine = self.machine.as_ref()?;
         let name = &self.config.node_name;
         Some(digest(&format!("{machine}\n{name}\n{place}")))
     }
+}
+
+/// Returns `None` if an older `exec` has not resolved its paths.
+fn resolved_dirs(launcher: &LauncherReport) -> Option<ResolvedDirs> {
+    if launcher.resolved_paths.is_empty() {
+        return None;
+    }
+
+    let paths: Option<Vec<String>> = launcher.resolved_paths.iter().cloned().collect();
+    let mounts = serde_json::to_string(&mounts(launcher)).ok()?;
+    Some(ResolvedDirs {
+        paths: paths.map(|paths| digest(&paths.join("\n"))),
+        mounts: digest(&mounts),
+    })
+}
+
+/// Leaves out the devices, which can change at a reboot.
+fn mounts(launcher: &LauncherReport) -> Vec<(&PathBuf, &PathBuf)> {
+    launcher
+        .dirs
+        .iter()
+        .map(|dir| (&dir.mount_point, &dir.path_in_volume))
+        .collect()
 }

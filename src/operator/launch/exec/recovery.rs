@@ -4,6 +4,7 @@ use std::{
     fs::{self, File},
     io,
     os::unix::fs::OpenOptionsExt as _,
+    path::PathBuf,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -61,6 +62,8 @@ const REVISION_BUMP: u64 = 1_000_000_000;
 
 pub(super) struct Restorer {
     server: Arc<LocalServer>,
+    /// A running server keeps its files, even if a link or a mount changes.
+    dirs_at_start: LauncherReport,
     /// Without a store, the agent compares no copies, so the reports leave out the log and the tools.
     pub(super) has_store: bool,
     kind: Kind,
@@ -109,8 +112,10 @@ async fn send(client: &Client, report: &LauncherReport) -> Option<Instruction> {
 fn describe_dirs(dirs: &ServerDataDirs) -> LauncherReport {
     let all = || dirs.log_dir.iter().chain([&dirs.dir]);
     let path = |dir| Some(std::path::absolute(dir).ok()?.display().to_string());
+    let resolved_path = |dir: &PathBuf| Some(mounts::real_path(dir)?.display().to_string());
     LauncherReport {
         paths: all().filter_map(path).collect(),
+        resolved_paths: all().map(resolved_path).collect(),
         dirs: all().filter_map(|dir| mounts::locate(dir)).collect(),
         ..LauncherReport::default()
     }
@@ -122,6 +127,7 @@ impl Restorer {
         let flag = server.flag()?;
         let snapshots = flag.snapshots(&TlsFiles::default())?;
         Some(Self {
+            dirs_at_start: describe_dirs(&server.dirs),
             server,
             has_store,
             kind: flag.kind(),
@@ -533,10 +539,15 @@ impl Restorer {
         }
     }
 
-    /// Describes the host of a running server. Without a store, the report has only the staged data. With one, it also
-    /// says whether this host is ready for a recovery. The check that the data can move, and the free space, are
-    /// included only while the agent's instruction is urgent.
+    /// Describes the host of a running server.
     fn describe(&self) -> LauncherReport {
+        self.describe_host(self.dirs_at_start.clone())
+    }
+
+    /// Without a store, the report has only the staged data. With one, it also has `dirs`, and says whether this host is
+    /// ready for a recovery. The check that the data can move, and the free space, are included only while the agent's
+    /// instruction is urgent.
+    fn describe_host(&self, dirs: LauncherReport) -> LauncherReport {
         let staged = RestoreJournal::read(&self.server.dirs.dir)
             .ok()
             .flatten()
@@ -573,7 +584,7 @@ impl Restorer {
             can_prepare: true,
             can_export: self.snapshots.can_export() && !self.has_exported,
             free_bytes: is_urgent.then(|| self.bytes_for_staging()),
-            ..describe_dirs(&self.server.dirs)
+            ..dirs
         }
     }
 
@@ -607,7 +618,7 @@ impl Restorer {
             index: position.index,
             log_end: position.log_end,
             is_running: false,
-            ..self.describe()
+            ..self.describe_host(describe_dirs(&self.server.dirs))
         }
     }
 

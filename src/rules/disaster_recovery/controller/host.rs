@@ -11,6 +11,7 @@ use super::{
 };
 use crate::disaster_recovery::{
     choice::latest_backup,
+    data_dirs::DataDirs,
     evidence::{DataCopy, HostReport, ServerState, StoredBackup},
     local::{LocalHost, StoreAccess},
 };
@@ -168,15 +169,15 @@ impl Host {
         let is_launcher_waiting = self
             .launcher(view.now)
             .is_some_and(|launcher| !launcher.is_running);
-        let paths = if data.is_some() || is_launcher_waiting {
-            last_report.map(|launcher| launcher.paths.clone())
-        } else {
-            None
+        let source_of_paths = last_report.filter(|_| data.is_some() || is_launcher_waiting);
+        let dirs = DataDirs {
+            paths: source_of_paths.map(|launcher| launcher.paths.clone()),
+            resolved: source_of_paths.and_then(|launcher| launcher.resolved.clone()),
         };
 
         HostReport {
             host: last_report.and_then(|launcher| launcher.host.clone()),
-            paths,
+            dirs,
             server,
             data,
             error: self.restore_error(records, &facts, view),

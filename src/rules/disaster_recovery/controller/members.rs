@@ -298,7 +298,7 @@ fn update_data_location(
     if report.host.is_some() && (holds_data || member.host.is_none()) {
         member.host.clone_from(&report.host);
     }
-    if report.paths.is_some() && (holds_data || member.paths.is_none()) {
-        member.paths.clone_from(&report.paths);
+    if report.dirs.paths.is_some() && (holds_data || member.dirs.paths.is_none()) {
+        member.dirs.clone_from(&report.dirs);
     }
 }

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     disaster_recovery::{
+        data_dirs::ResolvedDirs,
         evidence::{Census, HostReport, LogEnd, StoredBackup},
         local::{Hold, Staged, Task},
         ownership::StoreHead,
@@ -123,6 +124,8 @@ pub struct Launcher {
     pub host: Option<String>,
     /// A digest of the paths of the data and log directories.
     pub paths: String,
+    /// `None` from an `exec` up to release 0.6.0.
+    pub resolved: Option<ResolvedDirs>,
     /// `None` if the stopped server has no readable data.
     pub server_id: Option<ServerId>,
     pub is_unreadable: bool,
