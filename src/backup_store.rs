@@ -13,6 +13,7 @@ mod bucket_client;
 mod bucket_error;
 #[cfg(feature = "backup")]
 mod codec;
+mod deletion_command;
 mod directory;
 mod key_file;
 #[cfg(feature = "backup")]
@@ -82,7 +83,8 @@ impl From<StoreError> for String {
 /// The part of a store that belongs to one cluster name. Clones share their connections and their cache.
 #[derive(Debug, Clone)]
 pub(crate) struct BackupStore {
-    url: Arc<str>,
+    url: Arc<StoreUrl>,
+    folder: Arc<str>,
     backend: Arc<dyn Backend>,
     keys: KeyFile,
     cache: watch::Sender<Cache>,
@@ -127,7 +129,8 @@ impl BackupStore {
             }
         };
         Self {
-            url: url.to_string().into(),
+            url: Arc::new(url.clone()),
+            folder: folder.into(),
             backend,
             keys: KeyFile::default(),
             cache: watch::Sender::default(),
@@ -450,6 +453,11 @@ impl BackupStore {
             }
         }
         Ok(())
+    }
+
+    /// Returns the shell command that deletes all backups of these cluster ids, of which there must be at least one.
+    pub(crate) fn deletion_command(&self, ids: &[ClusterId]) -> Option<String> {
+        deletion_command::of(self.url.location(), &self.folder, ids)
     }
 
     async fn encoder(&self, encoding: &Encoding, action: &str) -> Result<Converter, StoreError> {

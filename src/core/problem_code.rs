@@ -132,6 +132,8 @@ codes! {
         "Check the seeds, the gossip port and the gossip key";
     NoLeader = "no_leader", "There is no leader",
         "Check that a majority of the servers can reach each other";
+    OldBackupsKept = "old_backups_kept", "Backups from before a recovery, which never expire, still take space in the store",
+        "Delete them when you are sure that you will not return to their data";
     OldClusterRunning = "old_cluster_running", "A server still runs in a cluster that a recovery has replaced",
         "Stop that server now, and keep its data";
     OldDataKept = "old_data_kept", "Data that was moved aside still takes space on this host",

@@ -4,6 +4,7 @@ pub(crate) mod command;
 pub(crate) mod endpoint;
 pub(super) mod finding_log;
 pub(super) mod host_checks;
+mod old_backups;
 pub(crate) mod report;
 mod services;
 pub(super) mod state;

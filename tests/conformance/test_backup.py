@@ -3,6 +3,7 @@
 import hashlib
 import json
 import os
+import shutil
 import subprocess
 import threading
 import time
@@ -480,3 +481,25 @@ def test_restore_from_seaweedfs_with_a_corrupt_latest_backup(new_store):
     eventually(lambda: cluster.kind.read(host) == {1})
     assert back_up(host)["cluster_id"] != good["cluster_id"]
     assert store.secret not in host.log("agent") + json.dumps(host.api("/v1/status"))
+
+
+@NIGHTLY
+@pytest.mark.parametrize("kind", ["directory", "moto"])
+def test_backups_from_before_a_restore_are_deleted_as_advised(new_store, kind):
+    if kind == "moto" and not shutil.which("aws"):
+        pytest.skip("NOT TESTED: the AWS CLI is not installed")
+    cluster, store = new_store(kind)
+    (host,) = start(cluster, store, flags="--backup-interval 2s")
+    old = back_up(host)
+    assert "old_backups_kept" not in host.problems()
+
+    host.check(f"chronik-agent backup restore {old['id']} --i-will-lose-data --yes")
+    note = eventually(lambda: host.problems().get("old_backups_kept", False))
+    assert "1 MiB" in note["message"]
+    kept = back_up(host)
+    assert name(old, "json") in store.names()
+
+    host.check(note["fix"].split("`")[1])
+    assert {it.split(".")[0] for it in store.names()} == {kept["cluster_id"]}
+    assert kept in backups(host)
+    eventually(lambda: "old_backups_kept" not in host.problems())

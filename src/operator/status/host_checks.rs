@@ -211,3 +211,32 @@ fn unrestricted_api(config: &Config) -> Option<Problem> {
     let me = Some(config.node_name.as_str());
     Some(Problem::note(Code::ApiUnrestricted, me, message).with_fix(fix))
 }
+
+#[cfg(test)]
+mod tests {
+    use std::{fs, process::Command};
+
+    use chronik_rules::status::Platform;
+
+    use super::*;
+
+    #[test]
+    fn note_on_old_data_has_its_size_and_a_command_that_deletes_only_the_copies() {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = temp.path().join("it's $data *");
+        let [first, second, kept] = ["first", "second", "member"].map(|name| dir.join(name));
+        for path in [&first, &second, &kept] {
+            fs::create_dir_all(path).unwrap();
+        }
+        let copies = [&first, &second].map(|path| (path.display().to_string(), 3 << 20));
+
+        let note = old_data_note("node-1", &copies.into()).unwrap();
+        assert!(note.message.starts_with("node-1 keeps 6 MiB of old data"));
+
+        let fix = Platform::Host.describe(&note.advice).unwrap();
+        let command = fix.split('`').nth(1).unwrap();
+        let status = Command::new("sh").args(["-c", command]).status().unwrap();
+        assert!(status.success(), "{command}");
+        assert!(!first.exists() && !second.exists() && kept.exists());
+    }
+}

@@ -10,7 +10,7 @@ use chronik_rules::{
     },
 };
 
-use super::services;
+use super::{old_backups, services};
 use crate::{
     api::{
         Time,
@@ -170,6 +170,10 @@ impl Sources<'_> {
             problems.push(Problem::note(Code::Maintenance, None, message).with_fix(fix));
         }
         problems.extend(self.recovered_note());
+        if let Some(link) = &state.backup.link {
+            let note = old_backups::note(&link.store, &link.state(), &link.listing().backups);
+            problems.extend(note);
+        }
         problems
     }
 
