@@ -41,6 +41,9 @@ pub enum Advice {
 pub enum Task {
     StartAgent,
     StartHost,
+    /// The same two, if this host may be the one that is cut off.
+    ReachAgent,
+    ReachHost,
     StartServer,
     StartFirstServer,
     StopServer,
@@ -75,6 +78,8 @@ pub enum LastResort {
     /// Bootstrap again with these founders. Empty if there are too few hosts.
     Override(Vec<NodeId>),
     Manual,
+    /// This agent has no driver, and the agent on this host knows the step.
+    AskHost(String),
     ServerProcedure,
 }
 
@@ -176,7 +181,9 @@ impl Platform {
         let hosts = list(hosts);
 
         match task {
-            Task::StartAgent | Task::StartHost if self == Self::Pod => {
+            Task::StartAgent | Task::StartHost | Task::ReachAgent | Task::ReachHost
+                if self == Self::Pod =>
+            {
                 format!(
                     "unless it is restarting, run `kubectl describe pod {first}` to see why it is down"
                 )
@@ -190,6 +197,14 @@ impl Platform {
                     "run `systemctl start chronik-agent` on {hosts}, and start the server there"
                 )
             }
+            Task::ReachAgent => format!(
+                "check the network and the firewall between this host and {hosts}; if an agent \
+                 there is stopped, run `systemctl start chronik-agent` on its host"
+            ),
+            Task::ReachHost => format!(
+                "check the network and the firewall between this host and {hosts}; if an agent \
+                 there is stopped, run `systemctl start chronik-agent` on its host, and start the server"
+            ),
             Task::StartServer => {
                 format!("start the server on {hosts}, or restart it if it is already running")
             }
@@ -289,6 +304,9 @@ fn last_resort(step: &LastResort) -> String {
             )
         }
         LastResort::Manual => "see \"Lost majority\" in runbook.md".to_owned(),
+        LastResort::AskHost(host) => {
+            format!("follow the advice of `chronik-agent status` on {host}")
+        }
         LastResort::ServerProcedure => {
             "follow the server's own disaster recovery procedure".to_owned()
         }

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use chronik_core::{
     bootstrap::Reason,
-    membership::{MemberStatus, ReservedTag, datacenter},
+    membership::{Member, MemberStatus, ReservedTag, datacenter},
     problem_code::Code,
     shared_state::verdict::{Finding, Health, MemberState},
 };
@@ -17,7 +17,7 @@ use super::{
     voter_problems::{is_about_voter, scale_up},
     voters::{ServerStatus, VoterState},
 };
-use crate::survivors::{self, Refusal, Support};
+use crate::survivors::{self, Position, Refusal, Support};
 
 /// How long a host that has just started expects the others to do so too.
 const BOOT_TIME: Duration = Duration::from_secs(20);
@@ -126,7 +126,7 @@ fn contact_advice(situation: &Situation<'_>, running: &[String]) -> Vec<Advice> 
     }
 
     if !silent.is_empty() {
-        advice.push(Advice::On(Task::StartAgent, silent));
+        advice.push(Advice::On(situation.agent_task(), silent));
     }
     advice
 }
@@ -345,7 +345,28 @@ fn last_resort(situation: &Situation<'_>) -> Option<LastResort> {
     if facts.can_restore() {
         return Some(LastResort::Restore);
     }
-    recovery_from_survivor(situation)
+    step_known_elsewhere(situation).or_else(|| recovery_from_survivor(situation))
+}
+
+/// Returns where to find the step if this agent has neither a driver nor a store, as on an observer, but gossip shows that
+/// the servers' agents can recover the cluster.
+fn step_known_elsewhere(situation: &Situation<'_>) -> Option<LastResort> {
+    let facts = situation.facts;
+    if facts.server.is_some() || facts.backups.is_some() {
+        return None;
+    }
+
+    // The first tag shows a store, and the second a server that `voters recover` supports.
+    let can_recover = |agent: &&Member| {
+        ReservedTag::Recovery.of(&agent.tags).is_some() || Position::of(agent).is_some()
+    };
+    let live = facts.membership.active_servers().filter(can_recover);
+    if let Some(name) = live.map(|agent| agent.name.to_string()).min() {
+        return Some(LastResort::AskHost(name));
+    }
+
+    let absent = facts.membership.members.values().find(can_recover);
+    absent.map(|_| LastResort::Manual)
 }
 
 /// Returns the step that follows from the survivor that `voters recover` would keep, or from its reason to refuse.

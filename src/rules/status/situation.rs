@@ -14,7 +14,7 @@ use chronik_core::{
 };
 
 use super::{
-    advice::Advice,
+    advice::{Advice, Task},
     condition::condition_of,
     facts::Facts,
     voters::{ServerStatus, VoterState},
@@ -111,6 +111,25 @@ impl<'a> Situation<'a> {
     /// Returns true if the unseen voters may have a quorum of their own.
     pub(super) fn may_be_cut_off(&self) -> bool {
         !self.voters.is_empty() && self.unseen().len() >= self.facts.quorum.required
+    }
+
+    /// Returns true if the agents of most voters have fallen silent without leaving. A firewall around this host has
+    /// that effect too, so they may well be running.
+    pub(super) fn may_miss_running_agents(&self) -> bool {
+        let silent = self
+            .voters
+            .iter()
+            .filter(|voter| !voter.is_in_contact && voter.agent != Some(MemberStatus::Left));
+        !self.has_only_agents && silent.count() >= self.facts.quorum.required
+    }
+
+    /// Returns the task that restores contact with the agent of a running server.
+    pub(super) fn agent_task(&self) -> Task {
+        if self.may_miss_running_agents() {
+            Task::ReachAgent
+        } else {
+            Task::StartAgent
+        }
     }
 
     /// Returns true if the local voter names a leader, so that an outage may already be over.

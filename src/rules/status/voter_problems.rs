@@ -206,7 +206,7 @@ fn agent_down(situation: &Situation<'_>, voter: &VoterState) -> Option<Problem> 
         problem.cause = Some(finding.code);
         problem.message = finding.message;
     }
-    Some(problem.with([Task::StartAgent.on(name)]))
+    Some(problem.with([situation.agent_task().on(name)]))
 }
 
 /// Returns the problem of a voter that is not down, but is slow or does not keep up.
@@ -384,6 +384,8 @@ fn unresponsive_voter(situation: &Situation<'_>, voter: &VoterState, code: Code)
 
         let task = if situation.has_only_agents {
             Task::StartAgent
+        } else if situation.may_miss_running_agents() {
+            Task::ReachHost
         } else {
             Task::StartHost
         };

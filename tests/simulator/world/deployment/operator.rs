@@ -289,7 +289,10 @@ impl Deployment {
                 self.inject(FaultKind::HostLoss, index(name), Duration::ZERO);
                 Some("give up")
             }
-            LastResort::Override(_) | LastResort::Manual | LastResort::ServerProcedure => None,
+            LastResort::Override(_)
+            | LastResort::Manual
+            | LastResort::AskHost(_)
+            | LastResort::ServerProcedure => None,
         }
     }
 
@@ -372,13 +375,13 @@ impl Deployment {
 fn cures(task: Task) -> &'static [FaultKind] {
     match task {
         // Bringing a host back includes restoring its network.
-        Task::StartHost => &[
+        Task::StartHost | Task::ReachHost => &[
             FaultKind::PowerCut,
             FaultKind::Shutdown,
             FaultKind::AgentCrash,
             FaultKind::Isolation,
         ],
-        Task::StartAgent => &[FaultKind::AgentCrash],
+        Task::StartAgent | Task::ReachAgent => &[FaultKind::AgentCrash],
         Task::StartServer | Task::StartFirstServer => &[FaultKind::ServerStop],
         Task::Mount => &[FaultKind::LateVolume],
         Task::FreeSpace => &[FaultKind::FullDisk],

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use chronik_core::{
     bootstrap::{Attestation, Decision, Reason, WaitCause},
     membership::Metadata,
+    node::Role,
     wire::{ForeignSender, WireError},
 };
 use chronik_rules::{
@@ -219,6 +220,32 @@ impl Case {
         self.failed(&[2, 3])
     }
 
+    /// Gives node-3's host a new agent without data.
+    fn reinstalled(self) -> Self {
+        let at_old_address = |it: &mut Metadata| {
+            it.name = "node-3".parse().unwrap();
+            it.endpoints = [("peer".parse().unwrap(), "10.0.0.3:2380".to_owned())].into();
+        };
+        self.failed(&[3])
+            .with_newcomer()
+            .edit(3, at_old_address)
+            .edit(4, at_old_address)
+    }
+
+    /// Makes this the view of the observer node-4.
+    fn observed(self) -> Self {
+        let mut case = self.with_newcomer().edit(4, |it| {
+            it.role = Role::Observer;
+            it.tags.clear();
+        });
+
+        let members = &mut Arc::make_mut(&mut case.snapshot.membership).members;
+        members.get_mut(&fixture::id(4)).unwrap().status = MemberStatus::Alive;
+        Arc::get_mut(&mut case.snapshot.about).unwrap().id = fixture::id(4);
+        case.snapshot.server = None;
+        case
+    }
+
     fn with_web(mut self) -> Self {
         for node in 1..=3 {
             self = self.edit(node, |it| {
@@ -286,7 +313,7 @@ impl Case {
             launcher: None,
         })
         .into();
-        let answers = snapshot.server.as_ref().unwrap().answers;
+        let answers = snapshot.server.as_ref().is_some_and(|it| it.answers);
         let state = if answers {
             LocalServerState::Up
         } else {
@@ -505,12 +532,25 @@ fn cases_with_one_cause() -> Vec<(&'static str, Case)> {
         record.order = Some(Order::default());
     });
 
+    let mut behind_firewall = new().locked_out();
+    behind_firewall.snapshot.encryption.stranger = None;
+
     vec![
         ("recovery pending on another host", new().recovery_pending()),
         ("recovering again", recovering_again),
         ("recovery cancelled", cancelled_at(unix_ms())),
         ("recovery cancelled long ago", cancelled_at(0)),
         ("missed a rotation", new().locked_out()),
+        ("gossip port blocked", behind_firewall),
+        ("host reinstalled", new().reinstalled()),
+        (
+            "observer, two hosts failed",
+            new().failed(&[2, 3]).observed(),
+        ),
+        (
+            "observer, all hosts failed",
+            new().failed(&[1, 2, 3]).observed(),
+        ),
         (
             "old backups not deleted",
             new().store(|it| it.backup_error = Some("(error)".to_owned())),
