@@ -31,6 +31,7 @@ jobs:
       cache: smoke
       timeout-minutes: 100
 
+  # Two instance refreshes at new addresses, after a first contact by kafka-python, beside a consumer that commits offsets.
   # Without CHRONIK_SERVER, the same test runs on the double. Chronik 2.10 has no automatic replacement.
   chronik-replacement:
     name: Automatic replacement on Chronik's image

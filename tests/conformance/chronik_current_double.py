@@ -22,7 +22,6 @@ These routes are not Chronik's. They stand in for a Kafka client, need no key, a
 
     POST /double/topics  {"names": ["a"], "partitions": 3, "replication_factor": 3}; both numbers are optional
     POST /double/write   {"topic": "a", "number": 7} writes to partition `number % partitions` with acks=all
-    POST /double/list    asks for metadata, which creates `chronik-default` if there is no topic
     POST /double/delete  {"topic": "a"}
     POST /double/commit  {"count": 500} commits offsets, each of which takes a Raft entry
     GET  /double/read/a  {"numbers": [7]}, sorted, from the leaders of all partitions
@@ -34,7 +33,7 @@ chronik-raft's driver.rs and log_store.rs, chronik-protocol's handler.rs, chroni
 and under tests/cluster: e2e/node_removal.sh,
 e2e/tls_cluster.sh and catalog/t8_snapshot_install.sh.
 
-Of the Kafka protocol, it answers only version 1 of ListOffsets.
+Of the Kafka protocol, it answers only ApiVersions, version 1 of ListOffsets, and version 4 of Metadata for all topics.
 It does not model TLS between nodes, SASL, the ports 10000+N and 13000+N, single-node mode,
 disaster recovery, the import of older data, retention, internal topics, or differences between versions.
 A Raft entry is the whole catalog, so the only old state that a new node sees is the stored snapshot,
@@ -43,6 +42,7 @@ and a rebalance takes one step. Elections and heartbeats are slower than the sca
 """
 
 import gc
+import io
 import json
 import os
 import queue
@@ -72,6 +72,10 @@ MAX_LAG, PUBLISH_INTERVAL, FAILOVER_INTERVAL, PREFERRED_INTERVAL = PERIOD / 3, P
 HEARTBEAT, ELECTION = 0.2, 1.0
 SNAPSHOT_EVERY = int(os.environ.get("CHRONIK_CATALOG_SNAPSHOT_EVERY", "10000"))
 NEVER = float("-inf")
+
+LIST_OFFSETS, METADATA, API_VERSIONS = 2, 3, 18
+UNSUPPORTED_VERSION = 35
+NULL_STRING = struct.pack(">h", -1)
 
 EMPTY_CATALOG = {"voters": [], "addresses": {}, "brokers": {}, "partitions": {}, "cursor": 0}
 Assignment = namedtuple("Assignment", "leader epoch replicas isr")
@@ -831,10 +835,6 @@ def act_as_client(path, body):
             copies = body.get("replication_factor", CONFIG["replication_factor"])
             raft.propose("create", body["names"], body.get("partitions", 3), copies)
             return {}
-        case ["list"]:
-            if not raft.partitions:
-                raft.propose("create", ["chronik-default"], 3, 1)
-            return {}
         case ["delete"]:
             raft.propose("delete", body["topic"])
             return {}
@@ -851,34 +851,90 @@ def act_as_client(path, body):
     raise Refusal("unknown route")
 
 
+def create_default_topic():
+    if not raft.partitions:
+        raft.propose("create", ["chronik-default"], 3, 1)
+
+
 def serve_kafka(connection, client):
     """The nodes send JSON. A Kafka request begins with its length."""
-    if connection.recv(1, socket.MSG_PEEK) == b"\0":
-        with connection.makefile("rb") as request:
-            response = list_offsets(request)
-        connection.sendall(struct.pack(">i", len(response)) + response)
-    else:
+    if connection.recv(1, socket.MSG_PEEK) != b"\0":
         json_lines(broker.handle)(connection, client)
+        return
+
+    with connection.makefile("rb") as stream, suppress(Refusal):
+        while stream.peek(1):
+            request = io.BytesIO(stream.read(*unpack(">i", stream)))
+            response = answer_kafka(request)
+            connection.sendall(struct.pack(">i", len(response)) + response)
+
+
+def answer_kafka(request):
+    api_key, version, correlation_id = unpack(">hhi", request)
+    _client_id = request.read(*unpack(">h", request))
+
+    handlers = {(LIST_OFFSETS, 1): list_offsets, (METADATA, 4): metadata}
+    if api_key == API_VERSIONS:
+        # The error makes a client ask again in version 0.
+        error = UNSUPPORTED_VERSION if version else 0
+        ranges = [struct.pack(">hhh", key, only, only) for key, only in [*handlers, (API_VERSIONS, 0)]]
+        body = struct.pack(">h", error) + pack_array(ranges)
+    else:
+        body = handlers[api_key, version](request)
+    return struct.pack(">i", correlation_id) + body
 
 
 def list_offsets(request):
-    def read(layout):
-        return struct.unpack(layout, request.read(struct.calcsize(layout)))
+    _replica_id, topics = unpack(">ii", request)
+    assert topics == 1
 
-    _length, api_key, version, correlation_id = read(">ihhi")
-    _client_id = request.read(*read(">h"))
-    _replica_id, topics = read(">ii")
-    assert (api_key, version, topics) == (2, 1, 1)
-
-    topic = request.read(*read(">h"))
-    (count,) = read(">i")
-    response = struct.pack(">iih", correlation_id, 1, len(topic)) + topic + struct.pack(">i", count)
-    for _ in range(count):
-        partition, timestamp = read(">iq")
+    topic = request.read(*unpack(">h", request)).decode()
+    offsets = []
+    for _ in range(*unpack(">i", request)):
+        partition, timestamp = unpack(">iq", request)
         assert timestamp == -1
-        offset = len(broker.logs.get(f"{topic.decode()}/{partition}", ()))
-        response += struct.pack(">ihqq", partition, 0, timestamp, offset)
-    return response
+        offset = len(broker.logs.get(f"{topic}/{partition}", ()))
+        offsets.append(struct.pack(">ihqq", partition, 0, timestamp, offset))
+    return pack_array([pack_string(topic) + pack_array(offsets)])
+
+
+def metadata(request):
+    """Upstream also takes an empty list for all topics."""
+    named_topics, allows_creation = unpack(">i?", request)
+    assert named_topics <= 0
+    if allows_creation:
+        create_default_topic()
+
+    brokers = []
+    for node, address in raft.catalog["brokers"].items():
+        host, port = split_address(address)
+        brokers.append(struct.pack(">i", int(node)) + pack_string(host) + struct.pack(">i", port) + NULL_STRING)
+
+    partitions = {}
+    for key, (leader, _, replicas, isr) in raft.partitions.items():
+        topic, number = sort_key(key)
+        row = struct.pack(">hii", 0, number, leader) + pack_nodes(replicas) + pack_nodes(isr)
+        partitions.setdefault(topic, []).append(row)
+
+    no_error, not_internal, no_throttling = struct.pack(">h", 0), struct.pack(">?", False), struct.pack(">i", 0)
+    topics = [no_error + pack_string(topic) + not_internal + pack_array(rows) for topic, rows in partitions.items()]
+    return no_throttling + pack_array(brokers) + NULL_STRING + struct.pack(">i", ME) + pack_array(topics)
+
+
+def unpack(layout, stream):
+    return struct.unpack(layout, stream.read(struct.calcsize(layout)))
+
+
+def pack_string(text):
+    return struct.pack(">h", len(text)) + text.encode()
+
+
+def pack_array(items):
+    return struct.pack(">i", len(items)) + b"".join(items)
+
+
+def pack_nodes(nodes):
+    return pack_array([struct.pack(">i", node) for node in nodes])
 
 
 class Api(BaseHTTPRequestHandler):

@@ -8,6 +8,7 @@ import json
 import re
 
 import pytest
+from chronik_clients import make_first_contact
 from chronik_steps import (
     install_double,
     node_id,
@@ -40,7 +41,7 @@ class Double:
         """Returns the hosts by node id, once they have a topic with messages."""
         nodes = sorted(self.cluster.bootstrap(), key=node_id)
         if has_default_topic:
-            eventually(lambda: self.post(nodes[0], "list", {}))
+            make_first_contact(nodes[0])
         eventually(lambda: self.post(nodes[0], "topics", {"names": ["events"], "partitions": 6}))
         self.write(nodes[0])
 

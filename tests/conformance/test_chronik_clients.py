@@ -4,6 +4,7 @@ import json
 
 import pytest
 import test_chronik_replacement
+from chronik_clients import DEFAULT_TOPIC, ENTRIES_PER_SNAPSHOT
 from chronik_steps import node_id, wait_for_status
 from hosts import eventually
 from test_chronik import HEALTHY, follow_advice
@@ -13,8 +14,6 @@ pytestmark = pytest.mark.nightly
 
 new_double = test_chronik_replacement.new_double
 
-DEFAULT_TOPIC = "chronik-default"
-ENTRIES_PER_SNAPSHOT = 10_000
 SNAPSHOT = "/var/lib/chronik/catalog-raft/stored-snapshot"
 
 
