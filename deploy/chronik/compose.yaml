@@ -17,6 +17,7 @@ x-agent: &agent
     CHRONIK_AGENT_ENCRYPT_KEY_FILE: env:GOSSIP_KEY
     CHRONIK_AGENT_SERVER_SECRET_FILE: env:CHRONIK_ADMIN_API_KEY
     # No server is replaced without a command, unless .env sets the first of these to true.
+    # The restarts after such a replacement empty Chronik's schema registry.
     CHRONIK_AGENT_AUTO_REPLACE: ${CHRONIK_AGENT_AUTO_REPLACE:-}
     CHRONIK_AGENT_REPLACE_FAILED: ${CHRONIK_AGENT_REPLACE_FAILED:-}
     GOSSIP_KEY: ${GOSSIP_KEY:?put the output of chronik-agent keygen into .env}
