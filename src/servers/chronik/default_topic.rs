@@ -22,7 +22,7 @@ const TOPIC: &str = "chronik-default";
 const TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How long a server may run without answering before its last answer expires. It closes its ports one by one when it stops.
-const MAX_GAP: Duration = Duration::from_secs(15);
+pub(super) const MAX_GAP: Duration = Duration::from_secs(15);
 
 /// What one request has shown about a server.
 #[derive(Debug, Clone)]
@@ -35,7 +35,7 @@ pub(super) enum Observation {
 }
 
 /// The partitions that are empty on one server, or were when it stopped.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct EmptyPartitions {
     numbers: BTreeSet<u32>,
     expires_at: Option<Instant>,

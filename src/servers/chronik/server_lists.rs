@@ -1,5 +1,8 @@
 //! Reads each server's version and partitions in the background, because a long list takes longer than a poll may.
 
+#[cfg(test)]
+mod model_check;
+
 use std::{
     collections::BTreeMap,
     sync::Arc,

@@ -68,17 +68,16 @@ fn five_voters_need_an_operator() {
 }
 
 #[test]
-fn two_replicas_need_an_operator() {
-    let cluster = Cluster {
-        replicas: 2,
-        ..USUAL
-    };
+fn fewer_than_three_replicas_need_an_operator() {
+    for replicas in [1, 2] {
+        let cluster = Cluster { replicas, ..USUAL };
 
-    assert_eq!(explore(cluster, None), Ok(0));
-    assert_eq!(
-        explore(cluster, Some(Mutant::SkipSmallPartitions)),
-        Err(LOST)
-    );
+        assert_eq!(explore(cluster, None), Ok(0));
+        assert_eq!(
+            explore(cluster, Some(Mutant::SkipSmallPartitions)),
+            Err(LOST)
+        );
+    }
 }
 
 #[test]
