@@ -311,9 +311,8 @@ impl Unmet {
                  \"Replace a host automatically\" in chronik.md"
             ),
             Self::Maintenance => "end it when the maintenance is over".to_owned(),
-            Self::Starting | Self::HasData => {
-                "wait; if this lasts, read the log of its server".to_owned()
-            }
+            Self::Starting => "wait; if this lasts, read the log of its server".to_owned(),
+            Self::HasData => "follow the other advice about its server, or read its log".to_owned(),
             Self::SurvivorDown(host) => format!("if this lasts, start both on {host}"),
             Self::Turn(_) => "the replacement begins when that turn has ended".to_owned(),
             Self::NoSuccessor => "start a new host with an agent and an empty server".to_owned(),
