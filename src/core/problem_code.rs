@@ -186,6 +186,8 @@ codes! {
         "Start it through `exec`; if it runs, check its ports";
     ServerSlow = "server_slow", "A server does not answer its agent in time",
         "Check the host's CPU, memory and disk";
+    ServerStarting = "server_starting", "`exec` is starting a server",
+        "Wait";
     ServerUnreachable = "server_unreachable", "A server responds to its agent, but not to the other servers",
         "Check its listen address and the firewall";
     SharedHost = "shared_host", "Several voters run on one host",

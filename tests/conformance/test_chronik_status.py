@@ -64,6 +64,32 @@ def test_advice_has_its_consent_flag_from_the_start(double, where):
     assert WITHOUT_CONSENT.findall("\n".join([new.log("server"), *statuses])) == []
 
 
+def test_server_that_exec_is_starting_needs_no_start(double):
+    double.cluster.agent_flags = "--auto-replace --replace-failed 5s"
+    old, *_ = double.bootstrap()
+    advice = []
+
+    def is_replaced():
+        statuses = [host.api("/v1/status") for host in double.cluster.hosts]
+        fixes = [problem["fix"] or "" for status in statuses for problem in status["problems"]]
+        advice.extend(fix for fix in fixes if f"start the server on {new}" in fix)
+        return all(status["health"] == "healthy" for status in statuses)
+
+    old.stop()
+    old.destroy()
+    new = double.cluster.add_host().start()
+    # The survivors learn of the new voter before its agent can say anything about it.
+    for host in double.cluster.hosts:
+        wait_for_status(host, f"the server of {new} may not start yet")
+
+    eventually(is_replaced)
+    assert advice == []
+
+    new.stop("server")
+    for host in double.cluster.hosts:
+        wait_for_status(host, f"start the server on {new}")
+
+
 def test_turn_of_a_dead_host_does_not_hide_its_replacement(double):
     dead, survivor, _ = double.bootstrap()
     dead.check("chronik-agent maintenance acquire --timeout 1h")

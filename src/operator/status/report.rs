@@ -85,6 +85,7 @@ impl Sources<'_> {
                 .as_deref()
                 .map(|seen| local_server(seen, repair)),
             obstacle: state.launch.host().obstacle(now()),
+            is_launching: state.launch.host().is_launching(now()),
             backups: store.as_ref().map(|state| Backups {
                 state,
                 has_snapshots: backup_link.is_some_and(|link| link.snapshots.is_some()),

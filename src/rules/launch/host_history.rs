@@ -15,6 +15,8 @@ const REPORT_TTL: Duration = Duration::from_secs(15);
 const REFUSAL_TTL: Duration = Duration::from_secs(3);
 /// How long a restarted `exec` may take to run into its last error again, which is shown meanwhile.
 const RETRY_TIME: Duration = Duration::from_secs(5);
+/// The longest time between two reports of an `exec` that is about to start the server. It has this long to stop it first.
+const NEXT_REPORT_TIME: Duration = Duration::from_secs(5);
 /// The number of starts in a row that make a crash loop.
 const CRASH_LOOP_STARTS: u32 = 3;
 /// How long a server must respond for its start to count as successful.
@@ -91,6 +93,8 @@ pub struct HostHistory {
     /// False if no driver watches the server, so that nothing is known about the outcome of a start.
     is_polled: bool,
     up_since: Option<Instant>,
+    /// True from a start until the server responds.
+    awaits_response: bool,
     /// The latest reason why the server must not start on its data.
     refused: Option<(Instant, Obstacle)>,
     /// The reason why the latest request to remove the local server was not carried out.
@@ -150,6 +154,7 @@ impl HostHistory {
             self.track_stage(&mut report, now);
         }
 
+        self.awaits_response = report.stage.is_starting();
         self.report = Some((now, report));
         disk
     }
@@ -228,6 +233,7 @@ impl HostHistory {
         self.is_polled = true;
         if is_up {
             self.exit = None;
+            self.awaits_response = false;
             self.up_since.get_or_insert(now);
         } else {
             self.up_since = None;
@@ -237,6 +243,23 @@ impl HostHistory {
     /// Returns true if the server was recently started, and has not stayed up.
     pub fn has_start_failed(&self, now: Instant) -> bool {
         self.failed_starts(now).is_some()
+    }
+
+    /// Returns true if `exec` is about to start the server, or has just done so. Nobody else needs to start it then.
+    pub fn is_launching(&self, now: Instant) -> bool {
+        let Some((reported_at, report)) = &self.report else {
+            return false;
+        };
+        if report.is_exiting || self.up_since.is_some() {
+            return false;
+        }
+
+        let age = now - *reported_at;
+        if report.stage.is_starting() {
+            self.awaits_response && age < STAY_UP_TIME
+        } else {
+            age < NEXT_REPORT_TIME
+        }
     }
 
     /// Returns true if the server cannot start, or has only just come out of a crash loop.
@@ -429,6 +452,10 @@ mod tests {
         })
     }
 
+    fn launching(reports: &[(&Report, &[u64])], is_up: fn(u64) -> bool) -> Vec<u64> {
+        times(reports, is_up, HostHistory::is_launching)
+    }
+
     fn shows(kind: ObstacleKind) -> impl Fn(&HostHistory, Instant) -> bool {
         move |history, now| history.obstacle(now).is_some_and(|it| it.kind == kind)
     }
@@ -454,6 +481,32 @@ mod tests {
             ),
             Vec::from_iter(0..25)
         );
+    }
+
+    #[test]
+    fn launch_lasts_until_the_server_responds_or_exec_falls_silent() {
+        let waiting = Report::default();
+        let start = Report {
+            stage: LaunchStage::StartingEmpty,
+            ..Report::default()
+        };
+        let exit = Report {
+            is_exiting: true,
+            ..Report::default()
+        };
+
+        let waits_then_starts = [(&waiting, &[0, 1][..]), (&start, &[2])];
+        let never_responds = launching(&waits_then_starts, |_| false);
+        assert_eq!(never_responds, Vec::from_iter(0..12));
+
+        let is_killed = launching(&waits_then_starts, |at| at == 4);
+        assert_eq!(is_killed, Vec::from_iter(0..4));
+
+        let is_stopped_for_a_restart = launching(&[(&waiting, &[20])], |at| at < 22);
+        assert_eq!(is_stopped_for_a_restart, Vec::from_iter(22..25));
+
+        let exits = launching(&[(&waiting, &[0]), (&exit, &[2])], |_| false);
+        assert_eq!(exits, [0, 1]);
     }
 
     #[test]

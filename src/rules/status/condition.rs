@@ -54,6 +54,7 @@ impl Condition {
             Code::Fault
                 | Code::LocalServer
                 | Code::ServerSlow
+                | Code::ServerStarting
                 | Code::DiskNearlyFull
                 | Code::QuotaNearlyFull
                 | Code::DefragBlocked
@@ -172,6 +173,7 @@ pub(super) fn own_condition(facts: &Facts<'_>) -> Option<Condition> {
         standalone(Code::DefragBlocked),
         standalone(Code::QuotaNearlyFull),
         standalone(Code::TlsIncomplete),
+        starting_server(facts),
     ];
     by_severity.into_iter().flatten().next()
 }
@@ -212,6 +214,16 @@ fn delayed_start(facts: &Facts<'_>) -> Option<Condition> {
         return Some(Condition::pending_recovery());
     }
     None
+}
+
+/// Returns the condition of an established cluster's server that may start, and that `exec` is starting.
+fn starting_server(facts: &Facts<'_>) -> Option<Condition> {
+    let may_start = facts.bootstrap.decision.reasons().is_empty();
+    // Without a driver, nothing shows when the start is over.
+    let is_polled = facts.server.is_some();
+    let is_starting = facts.is_launching && may_start && is_polled && facts.is_established();
+
+    is_starting.then(|| Condition::new(Code::ServerStarting, "`exec` is starting the server"))
 }
 
 /// Returns the first error from polling the local server. A server that is down or slow is reported in other ways, and

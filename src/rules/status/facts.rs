@@ -44,6 +44,8 @@ pub struct Facts<'a> {
     /// `None` without a driver.
     pub server: Option<LocalServer>,
     pub obstacle: Option<Obstacle>,
+    /// True if `exec` is about to start the local server, or has just done so.
+    pub is_launching: bool,
     pub backups: Option<Backups<'a>>,
     /// The seeds, as long as this agent has reached no other agent.
     pub silent_seeds: Vec<SocketAddr>,

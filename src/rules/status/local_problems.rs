@@ -156,7 +156,9 @@ fn host_condition(
     // to this host's own problems.
     let is_shown_with_voter = is_voter && condition.code == Code::StartDelayed;
     let is_shown_as_local_problem = is_local && !condition.is_obstacle();
-    if is_listed || is_shown_with_voter || is_shown_as_local_problem {
+    // A start is no fault. It only explains why a voter is down.
+    let is_start = condition.code == Code::ServerStarting;
+    if is_listed || is_shown_with_voter || is_shown_as_local_problem || is_start {
         return None;
     }
 

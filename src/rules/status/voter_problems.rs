@@ -91,7 +91,7 @@ pub(super) fn is_about_voter(situation: &Situation<'_>, code: &Code, finding: &F
     if *code == Code::DataReassigned {
         // The planner raises this finding for a voter that is down, if replacing it would reassign the data. A voter
         // that only waits for its start, such as one that has just taken over another's ordinal, needs no replacement.
-        return voter.has_condition(&[Code::StartDelayed]);
+        return voter.has_condition(&[Code::StartDelayed, Code::ServerStarting]);
     }
     if *code == Code::LeaderAgentDown {
         return voter.server == ServerStatus::Up && !voter.has_agent();
@@ -243,8 +243,10 @@ fn down_server(situation: &Situation<'_>, voter: &VoterState) -> Problem {
     // A voter may be down during its turn for maintenance. That needs no advice, unless a specific fault is known, or
     // the verdict says how to replace it.
     let hold = finding(situation, voter, DATA_HOLDS);
-    let has_no_specific_fault = matches!(problem.cause, None | Some(Code::ServerSlow))
-        && matches!(problem.code, Code::VoterFailed | Code::ServerDown);
+    let has_no_specific_fault = matches!(
+        problem.cause,
+        None | Some(Code::ServerSlow | Code::ServerStarting)
+    ) && matches!(problem.code, Code::VoterFailed | Code::ServerDown);
     let has_turn = finding(situation, voter, &[Code::MaintenanceTurn]).is_some();
     if has_no_specific_fault && has_turn && situation.phase == Phase::Quorate {
         problem.cause = Some(Code::MaintenanceTurn);
@@ -418,6 +420,13 @@ fn unresponsive_voter(situation: &Situation<'_>, voter: &VoterState, code: Code)
 
     if let Some(problem) = agent_voters::held_back_voter(situation, voter) {
         return problem;
+    }
+
+    if voter.has_condition(&[Code::ServerStarting]) {
+        let message = format!("the server of {name} is starting");
+        let mut problem = Problem::new(code, Some(name), message);
+        problem.cause = Some(Code::ServerStarting);
+        return problem.with_fix(format!("wait for the server of {name}"));
     }
 
     if voter.server == ServerStatus::Starting {

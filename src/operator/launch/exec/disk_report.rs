@@ -19,8 +19,8 @@ use crate::{
 };
 
 const PATH: &str = "/v1/server/disk";
-/// How long an agent that hangs may delay an error message.
-const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long an agent that hangs may delay an error message or a restart.
+const NOTICE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Reports why `exec` exits, if the agent responds.
 pub(super) async fn send_exit(client: &Client, obstacle: Obstacle) {
@@ -29,7 +29,16 @@ pub(super) async fn send_exit(client: &Client, obstacle: Obstacle) {
         is_exiting: true,
         ..DiskReport::default()
     };
-    tokio::time::timeout(EXIT_TIMEOUT, client.put::<DiskVerdict>(PATH, &report))
+    send_once(client, &report).await;
+}
+
+/// Reports that `exec` is about to stop the server and start it again, if the agent responds.
+pub(super) async fn send_restart(client: &Client) {
+    send_once(client, &DiskReport::default()).await;
+}
+
+async fn send_once(client: &Client, report: &DiskReport) {
+    tokio::time::timeout(NOTICE_TIMEOUT, client.put::<DiskVerdict>(PATH, report))
         .await
         .ok();
 }

@@ -33,6 +33,7 @@ use tokio::{
 };
 
 use super::{
+    disk_report,
     launch_report::{self, RESTARTED_FOR},
     local_server::LocalServer,
     recorder::Recorder,
@@ -418,10 +419,16 @@ async fn await_objection(
     };
 
     let guarding = async {
-        match &server.start_guard {
-            Some(guard) => guard.objection().await,
-            None => std::future::pending().await,
+        let Some(guard) = &server.start_guard else {
+            return std::future::pending().await;
+        };
+        let why = guard.objection().await;
+
+        // Otherwise, `status` would ask for a start until the next `exec` has reported.
+        if let Ok(client) = api.client() {
+            Box::pin(disk_report::send_restart(&client)).await;
         }
+        why
     };
 
     let objection = async {

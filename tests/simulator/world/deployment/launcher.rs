@@ -92,6 +92,13 @@ impl Deployment {
         self.hosts[host].launcher.history.obstacle(self.world.now)
     }
 
+    pub(crate) fn is_launching(&self, host: HostIndex) -> bool {
+        self.hosts[host]
+            .launcher
+            .history
+            .is_launching(self.world.now)
+    }
+
     fn check_for_launch(&mut self, host: HostIndex, check: Check, facts: &mut Facts) {
         match check {
             Check::Disk => {

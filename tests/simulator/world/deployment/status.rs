@@ -78,6 +78,7 @@ impl Deployment {
             } else {
                 None
             },
+            is_launching: has_server && self.is_launching(host),
             backups: controller.map(|it| Backups {
                 state: it.state(),
                 has_snapshots: true,

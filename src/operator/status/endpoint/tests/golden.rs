@@ -414,6 +414,10 @@ fn cases() -> Vec<(&'static str, Case)> {
             condition(new().stopped(&[3]), &[3], "data_unreadable bad checksum"),
         ),
         (
+            "server starting",
+            condition(new().stopped(&[3]), &[3], "server_starting"),
+        ),
+        (
             "state disk full",
             condition(new(), &[3], "fault no space left"),
         ),
