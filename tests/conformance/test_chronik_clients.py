@@ -105,6 +105,10 @@ def refresh(double, old):
     eventually(lambda: runs(new))
     for host in double.cluster.hosts:
         double.wait_for_tolerance(host, 1)
+
+    # The last restart's turn ends just after that. A host that shuts down in its turn is expected back.
+    for host in double.cluster.hosts:
+        eventually(lambda host=host: host.api("/v1/maintenance/turn")["holder"] is None)
     return new
 
 
