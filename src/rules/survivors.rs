@@ -4,9 +4,10 @@
 //! Agents gossip their servers' positions only while those do not follow the cluster's leader.
 //!
 //! `unmanaged` says whether voters without an agent may still be running, for the status and for every kind of
-//! recovery. `operator/repair/{unmanaged_ports,ejections}` supply its evidence, and `listener` tells a voter from a
-//! neighbour.
+//! recovery. `operator/repair/{unmanaged_ports,ejections}` supply its evidence, and `listener` and `client_port` tell
+//! a voter from a neighbour.
 
+mod client_port;
 mod listener;
 #[cfg(test)]
 mod model_check;
@@ -17,6 +18,7 @@ mod unmanaged_majority;
 
 use std::cmp::Reverse;
 
+pub use client_port::{client_port_reply, cluster_by_member_ids, known_servers};
 pub use listener::Listener;
 pub use position::{LocalServer, Outlived, Position};
 pub use returning_majority::MajorityWatch;

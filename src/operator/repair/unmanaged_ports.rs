@@ -10,7 +10,7 @@ use std::{
 use chronik_core::node::Endpoints;
 use chronik_rules::{
     launch::Reply,
-    survivors::{Listener, PortCheck, Support},
+    survivors::{Listener, PortCheck, Support, client_port_reply, known_servers},
 };
 use futures_util::future::{join, join_all};
 use tokio::time::{sleep, timeout};
@@ -131,7 +131,12 @@ async fn ask_for_cluster(address: &str, config: &Config) -> Option<Reply> {
     let request = peers.members_at(&endpoints, &[]);
     let (cluster, _) = timeout(ANSWER_TIMEOUT, request).await.ok()??;
 
-    member_of(&cluster)
+    // Nothing else about the member matters to a recovery.
+    Some(Reply::Members {
+        cluster: cluster.parse().ok()?,
+        has_local_server: false,
+        has_voter_name: false,
+    })
 }
 
 async fn ask_client_port(address: &str, config: &Config, snapshot: &Snapshot) -> Reply {
@@ -144,48 +149,21 @@ async fn ask_client_port(address: &str, config: &Config, snapshot: &Snapshot) ->
         .unwrap_or(port)
 }
 
-/// Returns `None` unless a server responds at the client port `address`, and it has no live agent. A proxy at a lost
-/// voter's address may lead to a survivor.
+/// Returns `None` unless a server identifies itself at the client port `address`.
 async fn ask_for_identity(address: &str, config: &Config, snapshot: &Snapshot) -> Option<Reply> {
     let server = config.server.as_ref()?;
     let peers = server.peer_inspection(&config.server_tls)?;
-    let local = snapshot
-        .founding
-        .server
-        .iter()
-        .map(|server| &server.report.server_id);
-    let known: Vec<_> = snapshot
-        .founding
-        .holders
-        .keys()
-        .chain(local)
-        .cloned()
-        .collect();
+    let known = known_servers(&snapshot.founding);
     let identity = timeout(ANSWER_TIMEOUT, peers.identity_at(address, &known))
         .await
         .ok()??;
 
-    let agent = snapshot
-        .founding
-        .holders
-        .get(&identity.server_id(server.kind())?);
-    if snapshot
-        .membership
-        .active()
-        .any(|member| Some(&member.id) == agent)
-    {
-        return None;
-    }
-    member_of(&identity.group)
-}
-
-/// Returns the reply of a member of `cluster`. Nothing else about it matters to a recovery.
-fn member_of(cluster: &str) -> Option<Reply> {
-    Some(Reply::Members {
-        cluster: cluster.parse().ok()?,
-        has_local_server: false,
-        has_voter_name: false,
-    })
+    let id = identity.server_id(server.kind())?;
+    Some(client_port_reply(
+        &id,
+        &snapshot.membership,
+        &snapshot.founding,
+    ))
 }
 
 /// Returns true unless the last poll of every provider has given a complete result.

@@ -1,8 +1,7 @@
 //! Reads a member's state from `/metrics`, as a fallback when `Status` requires a login that the member cannot process.
 
-use std::collections::BTreeSet;
-
 use chronik_core::bootstrap::ServerId;
+use chronik_rules::survivors::cluster_by_member_ids;
 
 /// The metrics that replace etcd's `Status` response if the agent cannot log in. They name neither the cluster nor the
 /// leader.
@@ -28,27 +27,10 @@ impl Metrics {
         })
     }
 
-    /// Infers this etcd member's cluster id, which its metrics do not include. `known` lists the server ids that agents
-    /// have reported, each of which contains a cluster id and a member id. Returns the cluster id found there for this
-    /// member and its peers, or `None` unless there is exactly one. Peers count because etcd members connect only
-    /// within one cluster.
+    /// Infers this etcd member's cluster id, which its metrics do not include, from the server ids that agents have
+    /// reported.
     pub(super) fn cluster(&self, known: &[ServerId]) -> Option<String> {
-        let mut clusters = BTreeSet::new();
-        for id in known {
-            let id = id.to_string();
-            let ids = id.strip_prefix("etcd:").and_then(|ids| ids.split_once('/'));
-            let Some((cluster, member)) = ids else {
-                continue;
-            };
-            if self.member == member || self.peers.iter().any(|peer| peer == member) {
-                clusters.insert(cluster.to_owned());
-            }
-        }
-
-        if clusters.len() != 1 {
-            return None;
-        }
-        clusters.pop_first()
+        cluster_by_member_ids(&self.member, &self.peers, known)
     }
 }
 
