@@ -36,6 +36,8 @@ const ROUTINE_INTERVAL: Duration = Duration::from_hours(1);
 /// The wait after a first failure. It doubles up to about an hour.
 const FIRST_BACKOFF: Duration = Duration::from_secs(30);
 const MAX_DOUBLINGS: u32 = 7;
+/// Time after which the wait for a snapshot is reported. Most backups and new members need less.
+const SNAPSHOT_GRACE: Duration = Duration::from_mins(1);
 const GUIDE: &str = "as under \"Compaction and the quota\" in servers/etcd.md";
 
 /// The local database at one moment.
@@ -98,6 +100,7 @@ enum Obstacle {
     NoTool(String),
     NoDiskSpace,
     Failed(String),
+    Snapshot,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -120,6 +123,8 @@ pub struct Defragmenter {
     obstacle: Option<Obstacle>,
     /// The time since which a defragmentation has been running, whether it was started here or by hand.
     busy_since: Option<Instant>,
+    /// The time since which every reading has shown a snapshot in transit.
+    snapshot_since: Option<Instant>,
     /// [`Database::compacted`] at the start of the last attempt, unless that has failed.
     compacted: u64,
     /// The end of the last successful attempt, which delays the next routine one.
@@ -195,7 +200,7 @@ impl Defragmenter {
         };
 
         self.obstacle = self.find_obstacle(&database, method, inputs);
-        // A snapshot in transit only delays the attempt, so it is not reported as an obstacle.
+        // A snapshot in transit only delays the attempt, so it is reported as an obstacle only if it lasts.
         let awaits_snapshot =
             database.has_snapshot && self.disabled != Some(Safeguard::DefragConditions);
         if self.obstacle.is_some() || awaits_snapshot {
@@ -233,6 +238,15 @@ impl Defragmenter {
             self.busy_since.get_or_insert(inputs.now);
         } else {
             self.busy_since = None;
+        }
+
+        if inputs
+            .database
+            .is_some_and(|database| database.has_snapshot)
+        {
+            self.snapshot_since.get_or_insert(inputs.now);
+        } else {
+            self.snapshot_since = None;
         }
 
         self.is_enabled = inputs.is_enabled;
@@ -432,6 +446,13 @@ impl Defragmenter {
             return Some(Obstacle::NoDiskSpace);
         }
 
+        let has_lasting_snapshot = self
+            .snapshot_since
+            .is_some_and(|since| inputs.now >= since + SNAPSHOT_GRACE);
+        if has_lasting_snapshot {
+            return Some(Obstacle::Snapshot);
+        }
+
         // An earlier failure is an obstacle only until its backoff has passed.
         let failure = self.failure.as_ref()?;
         if inputs.now < failure.retry_at {
@@ -467,6 +488,10 @@ impl Obstacle {
             Self::Failed(error) => (
                 &format!("the last attempt failed: {error}"),
                 "see the server's log; it is retried automatically",
+            ),
+            Self::Snapshot => (
+                "a snapshot has been in transit for over a minute",
+                "wait for the backup or the new member, or stop the client that reads the snapshot",
             ),
         };
         (why.to_owned(), fix.to_owned())

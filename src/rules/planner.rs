@@ -16,7 +16,8 @@
 //!    decides afresh.
 //! 6. Otherwise, send [`Plan::statuses`], and move the leadership if [`Plan::moves_leadership`] or
 //!    [`Plan::hands_over_to`] is set.
-//! 7. Start the next round [`Plan::interval`] after the start of this one.
+//! 7. Record the result of each [`AwaitedStep`] in [`Planner::attempts`].
+//! 8. Start the next round [`Plan::interval`] after the start of this one.
 //!
 //! Store the replica's [`History`] whenever it changes, and restore it with an update after a restart.
 //!
@@ -36,7 +37,8 @@
 //! | Replace a dead Chronik host without an operator | `admission/auto_replace` |
 //! | Record the intent, and read it back | `recorder`, `intent` |
 //! | Grant one host at a time the turn to stop its server | `turn_guard`, `turns` |
-//! | State the health | `findings`, `data_findings`, `shared_state/verdict` |
+//! | Notice a step that keeps failing | `attempts` |
+//! | State the health | `findings`, `data_findings`, `step_findings`, `shared_state/verdict` |
 //! | Let a second voter start although its admission has suspended the quorum | `second_voter` |
 //! | Tell whether the local server's removal was meant to keep it out | `removal_intent` |
 //!
@@ -44,6 +46,8 @@
 //! time, and the simulator runs the whole planner.
 
 mod address_findings;
+mod address_spelling;
+mod attempts;
 mod comparison;
 mod coordination;
 mod data_findings;
@@ -59,6 +63,7 @@ mod requests;
 mod restart_rule;
 pub mod second_voter;
 mod space;
+mod step_findings;
 mod turn_findings;
 mod turn_guard;
 mod turns;
@@ -81,6 +86,17 @@ use chronik_core::{
     node::NodeId,
 };
 
+pub use self::{
+    address_spelling::unused_spelling,
+    attempts::{Attempts, AwaitedStep, StepError},
+    comparison::{HashRequest, Hashes, MemberHash},
+    inputs::{
+        Abilities, Checks, Desired, Evidence, Inputs, ListedMember, Request, Safeguard, ServerView,
+        Takeover, WriteCheck,
+    },
+    space::is_defragmenting,
+    waiting::{WaitingServer, delay_from_error},
+};
 use self::{
     comparison::Comparator,
     coordination::{Coordination, others_verdict},
@@ -89,18 +105,10 @@ use self::{
     observation::Observer,
     progress::Progress,
     recorder::{Intended, ListWatch, Recorder},
+    step_findings::StepFindings,
     turn_guard::TurnGuard,
     turns::Turns,
     versions::Versions,
-};
-pub use self::{
-    comparison::{HashRequest, Hashes, MemberHash},
-    inputs::{
-        Abilities, Checks, Desired, Evidence, Inputs, ListedMember, Request, Safeguard, ServerView,
-        Takeover, WriteCheck,
-    },
-    space::is_defragmenting,
-    waiting::{WaitingServer, delay_from_error},
 };
 pub use chronik_core::shared_state::{
     AutoReplaceReport, HostReport, LocalServer, Replica, SharedState, TIMEOUT_GRACE, Update,
@@ -123,6 +131,8 @@ const AWAITS_PROOF: &str = "checking that the other voters still replicate";
 /// One agent's planner. It remembers only timers and evidence, so a restart delays a change and loses nothing.
 #[derive(Debug, Default)]
 pub struct Planner {
+    /// What has become of the steps that this agent has asked its server to make.
+    pub attempts: Attempts,
     decider: Decider,
     progress: Progress,
     versions: Versions,
@@ -139,8 +149,6 @@ pub struct Planner {
     defragmenting: space::Defragmenting,
     /// The time at which the evidence of this round expires.
     expires_at: Option<Instant>,
-    /// The time of the last request that this agent has evaluated, other than a dry run, or else of its first round.
-    requested_at: Option<Instant>,
     /// True if this round reads the placement afresh. Between rounds, true if the next one must.
     checks_placement: bool,
     /// The agent whose server has been given a listed voter's ordinal in a takeover, until that server has started.
@@ -355,10 +363,13 @@ impl Planner {
         let next_removal = schedule
             .iter()
             .find(|scheduled| scheduled.candidate.removes.is_some());
-        let due = schedule.first().filter(|scheduled| scheduled.due <= now);
 
         // Choose at most one change, and record the intent to make it.
         let is_acting = is_fresh && self.coordination.leads(inputs) && abilities.changes.is_some();
+        if is_fresh {
+            self.forget_finished_steps(inputs, evidence, &schedule, is_acting);
+        }
+        let due = self.due_change(&schedule, now);
         let choice = self.decide(inputs, &observation, due, is_acting);
         let mut update = self.update(inputs, inputs.shared.history.clone());
         let mut step = None;
@@ -389,6 +400,7 @@ impl Planner {
             guard,
             may_change_ledger: self.coordination.is_reporter && self.own.reaches_quorum,
             is_placement_fresh: self.checks_placement,
+            is_handover_failing: self.attempts.problem(&AwaitedStep::HandOver).is_some(),
             disabled: self.disabled,
         });
         // The new ledger reaches the replica and the other agents in the local host's report.
@@ -412,6 +424,7 @@ impl Planner {
                 observation: &observation,
                 decider: &self.decider,
                 next: next_removal,
+                steps: self.step_findings(&schedule, &observation),
                 is_stuck: self.coordination.is_stuck(inputs),
             };
             update.verdict = Some(self.versions.describe(findings.verdict()));
@@ -454,6 +467,50 @@ impl Planner {
             awaits_proof: choice.awaits_proof,
             confirmed,
         }
+    }
+
+    /// Forgets the attempts at the steps that are done, or that this agent no longer makes.
+    fn forget_finished_steps(
+        &mut self,
+        inputs: &Inputs<'_>,
+        evidence: &Evidence,
+        schedule: &[Scheduled],
+        is_acting: bool,
+    ) {
+        let may_be_wanted = |step: &AwaitedStep| match step {
+            AwaitedStep::Change(_) => is_acting,
+            AwaitedStep::HandOver => inputs.is_leader(),
+            AwaitedStep::ClearAlarm => evidence.writes != WriteCheck::Committed,
+            AwaitedStep::RestoreReplicas => is_acting && evidence.placement.pending.is_some(),
+        };
+        self.attempts
+            .forget_finished(schedule, may_be_wanted, inputs.now);
+    }
+
+    /// Returns the automatic change to attempt now, if the wait of any is over.
+    fn due_change<'a>(&self, schedule: &'a [Scheduled], now: Instant) -> Option<&'a Scheduled> {
+        let count = schedule.iter().take_while(|it| it.due <= now).count();
+        let due = &schedule[..count];
+        if self.disabled == Some(Safeguard::GivingWay) {
+            return due.first();
+        }
+        self.attempts.choose(due)
+    }
+
+    /// Returns what the verdict must say about the steps that have yet to succeed.
+    fn step_findings(
+        &self,
+        schedule: &[Scheduled],
+        observation: &ClusterObservation,
+    ) -> StepFindings {
+        let mut steps = StepFindings::new(&self.attempts, schedule, observation);
+        if self.disabled == Some(Safeguard::RegisteredAddresses) {
+            steps.unregistered.clear();
+        }
+        if self.disabled == Some(Safeguard::FailingSteps) {
+            steps.failing.clear();
+        }
+        steps
     }
 
     /// Notes that the server has made the plan's change, and returns an update that marks the change's records as done.
@@ -725,7 +782,7 @@ impl Planner {
         is_acting: bool,
     ) -> Choice {
         // A new agent does not know when the last request came, so it counts from its first round.
-        let requested_at = *self.requested_at.get_or_insert(inputs.now);
+        let requested_at = *self.coordination.requested_at.get_or_insert(inputs.now);
 
         if !is_acting {
             return Choice::decline(inputs, ChangeResult::not_leader());
@@ -739,7 +796,7 @@ impl Planner {
         if let Some(request) = inputs.request {
             // A dry run (`execute` is false) does not postpone the resumption of an interrupted request.
             if request.execute {
-                self.requested_at = Some(inputs.now);
+                self.coordination.requested_at = Some(inputs.now);
             }
             let (intended, response) =
                 requests::answer(&mut self.decider, request, inputs, observation);
@@ -925,7 +982,11 @@ impl Planner {
             | Safeguard::SecondVoter
             | Safeguard::RemovalIntent
             | Safeguard::ConfirmedRemoval
-            | Safeguard::ResumeGuard => {}
+            | Safeguard::ResumeGuard
+            | Safeguard::AddressCycle
+            | Safeguard::RegisteredAddresses
+            | Safeguard::FailingSteps
+            | Safeguard::GivingWay => {}
         }
     }
 }

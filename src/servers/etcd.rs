@@ -46,6 +46,7 @@ use chronik_core::{
     node::Endpoints,
     server_version::MinorVersion,
 };
+use chronik_rules::planner::unused_spelling;
 use futures_util::future::BoxFuture;
 use prost::Message;
 use serde::Serialize;
@@ -93,27 +94,6 @@ const CAPABILITIES: admission::ReconfigCapabilities = admission::ReconfigCapabil
 
 /// The space that etcd preallocates for its write-ahead log: the current segment and the next.
 const WAL_BYTES: u64 = 2 * 64_000_000;
-
-/// Returns `address`, with a zero before its port if a member is still listed there.
-///
-/// etcd refuses a URL that another member has, so members that have exchanged addresses would block each other. It
-/// compares only the text. The other spelling works just as well, and a later update replaces it.
-fn unused_spelling(address: &str, poll: &ServerPollResult) -> String {
-    let is_listed = |text: &str| {
-        let mut listed = poll.members.iter().flat_map(|member| &member.addresses);
-        listed.any(|other| other == text)
-    };
-    let Some((host, port)) = address.rsplit_once(':') else {
-        return address.to_owned();
-    };
-
-    let alias = format!("{host}:0{port}");
-    if is_listed(address) && !is_listed(&alias) {
-        alias
-    } else {
-        address.to_owned()
-    }
-}
 
 /// The driver of one etcd member.
 #[derive(Debug)]
@@ -186,7 +166,9 @@ impl Etcd {
                     ));
                 }
 
-                let url = self.local.peers.url(&unused_spelling(address, &poll));
+                let listed = poll.members.iter().flat_map(|member| &member.addresses);
+                let listed = Vec::from_iter(listed.map(String::as_str));
+                let url = self.local.peers.url(&unused_spelling(address, &listed));
                 let request = self.member_request(member, vec![url])?;
                 self.submit(UPDATE, &request).await
             }

@@ -81,6 +81,29 @@ def test_waiting_host_shows_the_error_of_the_admit_hook(new_cluster, fault, erro
 
 
 @pytest.mark.nightly
+@pytest.mark.parametrize(
+    ("fault", "error"),
+    [(FAIL, ERROR), ("sleep 600", "--server-timeout"), ("exit 0", "nothing changes")],
+    ids=["fails", "hangs", "does-nothing"],
+)
+def test_every_host_reports_a_failing_hook_until_it_works(new_cluster, fault, error):
+    cluster = start(new_cluster, "--voters 5")
+    cluster.kind.install("admit", fault)
+    new = cluster.add_host().start()
+
+    def reports():
+        return [host.problems().get("repair_blocked", {}).get("message", "") for host in cluster.hosts]
+
+    def all_report():
+        return all(f"cannot admit {new}" in report and error in report for report in reports())
+
+    eventually(all_report)
+    cluster.kind.install("admit")
+    cluster.wait_for_voters()
+    eventually(lambda: not any(reports()))
+
+
+@pytest.mark.nightly
 def test_member_is_not_removed_during_a_long_initial_sync(new_cluster):
     cluster = start(new_cluster, "--voters 5")
     new = cluster.add_host()

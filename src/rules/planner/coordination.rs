@@ -47,6 +47,8 @@ pub(super) struct Coordination {
     surveyed_at: BTreeMap<NodeId, Instant>,
     /// The time of the latest change to the verdict or the history.
     pub(super) news_at: Option<Instant>,
+    /// The time of the last request that this agent has evaluated, other than a dry run, or else of its first round.
+    pub(super) requested_at: Option<Instant>,
 }
 
 /// Returns the verdict of another agent that is still reporting.

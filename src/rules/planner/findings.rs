@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use chronik_core::{
     admission::{
-        AgentServerState, Change, ClusterMemberEntry, ClusterObservation, Decider, Hold,
+        AgentServerState, ClusterMemberEntry, ClusterObservation, Decider, Hold,
         MembershipWaitReason, OperatorRequest, RepairCause, RequestEvaluation, Scheduled, Timeout,
     },
     bootstrap::ServerId,
@@ -17,7 +17,7 @@ use chronik_core::{
 
 use super::{
     data_findings::DataFindings, divergence::Divergence, inputs::WriteCheck, intent,
-    observation::Observer,
+    observation::Observer, step_findings::StepFindings,
 };
 
 const DISAGREEMENT_FIX: &str = "if this persists, see \"Servers that disagree\" in chronik-2.10.md";
@@ -29,6 +29,7 @@ pub(super) struct Findings<'a> {
     pub(super) decider: &'a Decider,
     /// The removal or replacement that is due first.
     pub(super) next: Option<&'a Scheduled>,
+    pub(super) steps: StepFindings,
     /// True if no agent can make changes, because the leader has none.
     pub(super) is_stuck: bool,
     /// The findings about maintenance turns.
@@ -119,12 +120,11 @@ impl Findings<'_> {
             observation: self.observation,
             placement: &evidence.placement,
         };
-        // Voters at unregistered addresses reach each other only through the leader.
-        verdict.data_tolerance = if self.has_unregistered_voter() {
-            Some(0)
-        } else {
-            data.failures_tolerated()
-        };
+        let limits = [
+            data.failures_tolerated(),
+            self.tolerance_without_unregistered(tolerated_by_voters),
+        ];
+        verdict.data_tolerance = limits.into_iter().flatten().min();
 
         // Faults of the cluster and of its members.
         let mut findings = Vec::from_iter(outage);
@@ -135,7 +135,7 @@ impl Findings<'_> {
             findings.extend(self.member_fault(id, member));
         }
         findings.extend(self.unmanaged_leader());
-        findings.extend(self.refused_change());
+        findings.extend_from_slice(&self.steps.failing);
 
         // The cluster's size and layout, and what keeps repair from acting.
         if inputs.has_leader() {
@@ -162,24 +162,19 @@ impl Findings<'_> {
         verdict
     }
 
-    /// Returns true if the server keeps refusing a voter's new address.
-    fn has_unregistered_voter(&self) -> bool {
-        let Some((Change::UpdateAddress { member, .. }, _)) = &self.observer.evidence.refused
-        else {
-            return false;
-        };
-        self.observation.voters().any(|(id, _)| *id == member.id)
-    }
-
-    /// Reports a change that keeps failing. Any fault that it was to repair has its own finding.
-    fn refused_change(&self) -> Option<Finding> {
-        let (_, problem) = self.observer.evidence.refused.as_ref()?;
-        let fix = "the agent keeps trying; if this persists, read the log of the leader's server";
-
-        Some(Finding {
-            degrades: self.has_unregistered_voter(),
-            ..Finding::problem(&Code::RepairBlocked, None, problem.clone(), Some(fix))
-        })
+    /// Returns how many failures the voters tolerate without those at unregistered addresses, if `tolerated` counts on
+    /// any of them.
+    fn tolerance_without_unregistered(&self, tolerated: usize) -> Option<usize> {
+        let Observer {
+            inputs, progress, ..
+        } = self.observer;
+        let counted = self
+            .steps
+            .unregistered
+            .iter()
+            .filter(|id| progress.reported_state(id, inputs) == MemberState::Current)
+            .count();
+        (counted > 0).then(|| tolerated.saturating_sub(counted))
     }
 
     /// Describes one member for the verdict. `is_writable` is false during an outage.

@@ -6,7 +6,7 @@ use std::{
 };
 
 use chronik_core::{
-    admission::{Change, Placement, ReconfigCapabilities, VoterCount},
+    admission::{Placement, ReconfigCapabilities, VoterCount},
     bootstrap::{Cluster, ServerId},
     membership::{Member, Membership},
     membership_rpc::{AgentStatusReport, ChangeOperation},
@@ -190,8 +190,6 @@ pub struct Evidence {
     pub hashes: Option<Hashes>,
     /// The responses to the survey, including the local agent's. Empty if there was no survey.
     pub reports: BTreeMap<NodeId, AgentStatusReport>,
-    /// The change that the server keeps refusing, and a description with its error.
-    pub refused: Option<(Change, String)>,
 }
 
 /// An operator's request for a membership change.
@@ -252,6 +250,14 @@ pub enum Safeguard {
     ConfirmedRemoval,
     /// A server such as NATS, which would erase its data after a removal, restarts only in contact with a majority.
     ResumeGuard,
+    /// Members that have exchanged their addresses are registered through a temporary one. This is a rule of the driver.
+    AddressCycle,
+    /// The tolerance does not count on a voter whose new address has yet to be registered.
+    RegisteredAddresses,
+    /// A step that keeps failing is reported.
+    FailingSteps,
+    /// An address update or a transfer of the leadership that keeps failing does not hold up the other steps.
+    GivingWay,
 }
 
 impl Inputs<'_> {

@@ -55,6 +55,8 @@ pub(super) struct Round<'a> {
     pub(super) may_change_ledger: bool,
     /// True if the placement of the data was read in this round.
     pub(super) is_placement_fresh: bool,
+    /// True if the local server leads, and keeps failing to transfer its leadership.
+    pub(super) is_handover_failing: bool,
     /// The rule that the simulator has turned off, to show that its checks notice. It is `None` in a real agent.
     pub(super) disabled: Option<Safeguard>,
 }
@@ -379,10 +381,14 @@ fn offer(round: Round<'_>) -> Option<Turn> {
         }
     }
 
+    // A leader that cannot give up its leadership would get every offer, and use none.
+    let gives_way = round.is_handover_failing && round.disabled != Some(Safeguard::GivingWay);
+    let is_ready = |node: NodeId| !(gives_way && guard.leads(node));
+
     // `Purpose` is ordered by priority, and the age decides between equal purposes.
     let (node, request, _) = allowed
         .into_iter()
-        .max_by_key(|(_, request, age_s)| (request.purpose, *age_s))?;
+        .max_by_key(|(node, request, age_s)| (is_ready(*node), request.purpose, *age_s))?;
     Some(new_turn(guard, node, request))
 }
 

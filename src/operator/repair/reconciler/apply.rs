@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use chronik_core::{
@@ -15,8 +15,8 @@ use chronik_core::{
     string_enum::StringEnum as _,
 };
 use chronik_rules::planner::{
-    self, Evidence, Inputs, POLL_INTERVAL, Plan, PlannedChange, Planner, Request, ServerView,
-    Update,
+    self, AwaitedStep, Evidence, Inputs, POLL_INTERVAL, Plan, PlannedChange, Planner, Request,
+    ServerView, StepError, Update,
     second_voter::{NewVoter, voter_list_with},
 };
 
@@ -107,8 +107,9 @@ impl ChangeApplier {
 
     /// Describes a change that the server keeps refusing, or a failure to restore replicas.
     pub(super) fn problem(&self) -> Option<String> {
-        self.refusals
-            .problem(now())
+        self.planner
+            .attempts
+            .refused_change()
             .or_else(|| self.replication.problem())
     }
 
@@ -202,10 +203,14 @@ impl ChangeApplier {
             {
                 Ok(()) => {
                     // An automatic removal is logged, and the other agents learn that the change is done. The next poll
-                    // follows without the usual interval.
+                    // follows without the usual interval, unless this change keeps having no effect.
                     repair_log::record(&planned.records, Some(planned.waited), &self.handle);
                     self.link.share(self.planner.applied(&plan, now())).await?;
-                    self.interval = Duration::ZERO;
+                    let step = AwaitedStep::Change(change.clone());
+                    self.interval = match self.planner.attempts.problem(&step) {
+                        Some(_) => POLL_INTERVAL,
+                        None => Duration::ZERO,
+                    };
                     self.report_new_voter(&plan, &view, reported.index, cluster)
                         .await?;
                     return Ok(status);
@@ -238,7 +243,8 @@ impl ChangeApplier {
         planned: &PlannedChange,
         cluster: &Cluster,
     ) -> Result<bool, Stopped> {
-        let Some(problem) = self.refusals.problem(now()) else {
+        let step = AwaitedStep::Change(planned.step.change.clone());
+        let Some(problem) = self.planner.attempts.problem(&step) else {
             return Ok(false);
         };
         // `announce_to` is empty on a repeated attempt. On a first attempt, `begin_plan` has announced the change in a
@@ -262,7 +268,10 @@ impl ChangeApplier {
         poll: Poll<'_>,
         request: Option<&Request>,
     ) -> Result<(), Stopped> {
-        move_leadership(&plan, poll).await;
+        if plan.moves_leadership {
+            take_leadership(poll).await;
+        }
+        self.hand_over(&plan, poll).await;
 
         // Only one agent makes changes. Any other forgets its refusals, because it no longer repeats those attempts.
         if !plan.is_acting {
@@ -271,9 +280,46 @@ impl ChangeApplier {
             self.handle
                 .council(MembershipRpcCommand::Tell(plan.statuses))
                 .await?;
-            self.replication.restore(poll.driver, poll.response).await;
+
+            let started = now();
+            let result = self.replication.restore(poll.driver, poll.response).await;
+            self.record_attempt(AwaitedStep::RestoreReplicas, &result, started);
         }
         Ok(())
+    }
+
+    /// Gives the leadership away if this host is next to have a maintenance turn, in which its server may stop.
+    async fn hand_over(&mut self, plan: &Plan, poll: Poll<'_>) {
+        let Some(successor) = plan.hands_over_to.as_ref().and_then(|id| poll.member(id)) else {
+            return;
+        };
+        let Some(transfer) = poll.driver.hand_over(poll.response, &successor) else {
+            return;
+        };
+
+        let started = now();
+        let result = transfer.await;
+        match &result {
+            Ok(()) => tracing::info!("transferred the leadership before this host's turn"),
+            Err(error) => {
+                tracing::warn!(%error, "cannot transfer the leadership, so this host's turn must wait")
+            }
+        }
+        self.record_attempt(AwaitedStep::HandOver, &result, started);
+    }
+
+    /// Tells the planner the result of an attempt that has just ended.
+    fn record_attempt(
+        &mut self,
+        step: AwaitedStep,
+        result: &Result<(), ServerRequestError>,
+        started: Instant,
+    ) {
+        let result = result.as_ref().copied().map_err(|error| StepError {
+            message: error.to_string(),
+            needs_operator: matches!(error.fault, Fault::Secret(_)),
+        });
+        self.planner.attempts.record(step, result, started..now());
     }
 
     /// Makes the checks that the planner asks for, all at once. Unlike `poll`, `reported` lacks the pending joins.
@@ -304,13 +350,14 @@ impl ChangeApplier {
             reports.clear();
         }
         // With `--auto-defrag`, the advice for refused writes leaves out the steps that the agents take themselves.
-        let writes =
-            space_alarm::explain(evidence.writes, reported, &self.configuration.now().config);
+        let mut writes = evidence.writes.clone();
+        if space_alarm::has_all_agents(view, &evidence, &self.handle.snapshot().membership) {
+            writes = space_alarm::explain(writes, reported, &self.configuration.now().config);
+        }
         Ok(Evidence {
             writes,
             reports,
             hashes,
-            refused: self.refusals.lasting(now()),
             placement: placement.map(|member| poll.server_id(member)),
             ..evidence
         })
@@ -338,7 +385,9 @@ impl ChangeApplier {
 
         // Every member has room again, so etcd's NOSPACE alarm is cleared. This does nothing without `--auto-defrag`.
         if plan.clears_space_alarm {
-            space_alarm::clear(&self.configuration.now().config).await;
+            let started = now();
+            let result = space_alarm::clear(&self.configuration.now().config).await;
+            self.record_attempt(AwaitedStep::ClearAlarm, &result, started);
         }
         Ok(())
     }
@@ -398,11 +447,15 @@ impl ChangeApplier {
         let server = self.driver.kind().word();
         let change = &planned.step.change;
         let started = now();
-        // A stuck change whose last attempt got no usable reply is skipped for a while, and that error is returned
-        // again.
-        self.refusals.check_backoff(change, started)?;
+        let step = AwaitedStep::Change(change.clone());
+        // A change that keeps failing is skipped for a while after a timeout, and that error is returned again.
+        if self.planner.attempts.problem(&step).is_some() {
+            self.refusals.check_backoff(started)?;
+        }
 
-        let Err(error) = self.apply(planned, observation, poll).await else {
+        let result = self.apply(planned, observation, poll).await;
+        self.record_attempt(step, &result, started);
+        let Err(error) = result else {
             tracing::info!(server, "{change}: done");
             self.refusals.clear();
             return Ok(());
@@ -587,30 +640,15 @@ impl ChangeApplier {
     }
 }
 
-/// Takes the leadership if the leader has no working agent and there is work for one. Gives it away if this host is
-/// next to have a maintenance turn, in which its server may stop. A failure is only logged.
-async fn move_leadership(plan: &Plan, poll: Poll<'_>) {
-    if plan.moves_leadership
-        && let Some(transfer) = poll.driver.request_leadership(poll.response)
-    {
-        match transfer.await {
-            Ok(()) => {
-                tracing::info!("moved the leadership, because the leader has no working agent")
-            }
-            Err(error) => {
-                tracing::warn!(%error, "cannot take over from a leader that has no working agent")
-            }
-        }
-    }
-
-    if let Some(successor) = plan.hands_over_to.as_ref().and_then(|id| poll.member(id))
-        && let Some(transfer) = poll.driver.hand_over(poll.response, &successor)
-    {
-        match transfer.await {
-            Ok(()) => tracing::info!("transferred the leadership before this host's turn"),
-            Err(error) => {
-                tracing::warn!(%error, "cannot transfer the leadership, so this host's turn must wait")
-            }
+/// Takes the leadership from a leader that has no working agent. If that fails, the planner reports that leader.
+async fn take_leadership(poll: Poll<'_>) {
+    let Some(transfer) = poll.driver.request_leadership(poll.response) else {
+        return;
+    };
+    match transfer.await {
+        Ok(()) => tracing::info!("moved the leadership, because the leader has no working agent"),
+        Err(error) => {
+            tracing::warn!(%error, "cannot take over from a leader that has no working agent")
         }
     }
 }

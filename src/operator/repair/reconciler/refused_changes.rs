@@ -1,4 +1,4 @@
-//! Tracks a membership change that the server keeps refusing.
+//! Chooses the remedies for a membership change that the server keeps refusing: a pause, or another leader.
 
 use std::{
     ops::Range,
@@ -9,11 +9,11 @@ use chronik_core::admission::Change;
 
 use crate::servers::{Fault, ServerRequestError};
 
-/// Consecutive refusals after which a change counts as stuck. Attempts are half a second apart, and etcd routinely
+/// Consecutive refusals after which the leader counts as stuck. Attempts are half a second apart, and etcd routinely
 /// refuses changes for five seconds after a member connects.
 const STUCK_AFTER: u32 = 20;
-/// The same limit as a time, for attempts that fail slowly, such as a hook that times out.
-const STUCK_TIME: Duration = Duration::from_secs(10);
+/// The pause after an attempt without a usable reply, or one that has taken this long. It covers several rounds.
+const BACKOFF: Duration = Duration::from_secs(10);
 /// Time without another attempt after which a refusal is forgotten, because the change is no longer wanted.
 const FORGET_AFTER: Duration = Duration::from_secs(20);
 /// Minimum time between two leadership transfers by this agent.
@@ -23,9 +23,6 @@ const TRANSFER_INTERVAL: Duration = Duration::from_secs(120);
 #[derive(Debug, Default)]
 pub(super) struct RefusalTracker {
     last: Option<Refusal>,
-    count: u32,
-    /// The start of the first refused attempt.
-    since: Option<Instant>,
     /// Number of consecutive refusals of a membership change during which every voter was up.
     count_while_healthy: u32,
     transferred: Option<Instant>,
@@ -36,7 +33,7 @@ pub(super) struct RefusalTracker {
 struct Refusal {
     change: Change,
     error: ServerRequestError,
-    ended_at: Instant,
+    attempt: Range<Instant>,
 }
 
 impl RefusalTracker {
@@ -48,15 +45,13 @@ impl RefusalTracker {
         all_voters_up: bool,
         attempt: Range<Instant>,
     ) {
-        let is_repeat = self
-            .current(attempt.start)
-            .is_some_and(|last| last.change == *change);
+        let is_repeat = self.last.as_ref().is_some_and(|last| {
+            last.change == *change && attempt.start < last.attempt.end + FORGET_AFTER
+        });
         if !is_repeat {
             self.clear();
         }
 
-        self.since.get_or_insert(attempt.start);
-        self.count = self.count.saturating_add(1);
         self.count_while_healthy = if all_voters_up {
             self.count_while_healthy.saturating_add(1)
         } else {
@@ -65,7 +60,7 @@ impl RefusalTracker {
         self.last = Some(Refusal {
             change: change.clone(),
             error: error.clone(),
-            ended_at: attempt.end,
+            attempt,
         });
     }
 
@@ -76,46 +71,17 @@ impl RefusalTracker {
         };
     }
 
-    /// Describes the server's refusal of a membership change, if it persists or needs an operator.
-    pub(super) fn problem(&self, now: Instant) -> Option<String> {
-        let Refusal {
-            change,
-            error,
-            ended_at,
-        } = self.current(now)?;
-        let needs_operator = matches!(error.fault, Fault::Secret(_));
-        let has_lasted = self
-            .since
-            .is_some_and(|since| *ended_at >= since + STUCK_TIME);
-        let persists = self.count >= STUCK_AFTER || has_lasted;
-        if !needs_operator && !persists {
-            return None;
-        }
-        Some(format!("the leader cannot {change}: {error}"))
-    }
-
-    /// Returns the change that [`Self::problem`] describes, with that description.
-    pub(super) fn lasting(&self, now: Instant) -> Option<(Change, String)> {
-        Some((self.current(now)?.change.clone(), self.problem(now)?))
-    }
-
-    /// Returns the last error if `change` must not be attempted now: it is stuck, and its last attempt got no usable
-    /// reply less than [`STUCK_TIME`] ago. Attempts that time out back to back would leave no time to answer an
-    /// operator.
-    pub(super) fn check_backoff(
-        &self,
-        change: &Change,
-        now: Instant,
-    ) -> Result<(), ServerRequestError> {
-        let Some(last) = &self.last else {
+    /// Returns the last error if a change that keeps failing must not be attempted now. Attempts that time out back to
+    /// back would leave no time to answer an operator, or to tell the other agents before the verdict has expired.
+    pub(super) fn check_backoff(&self, now: Instant) -> Result<(), ServerRequestError> {
+        let Some(Refusal { error, attempt, .. }) = &self.last else {
             return Ok(());
         };
 
-        let is_stuck =
-            matches!(last.error.fault, Fault::NotUnderstood(_)) && self.problem(now).is_some();
-        let is_recent = now < last.ended_at + STUCK_TIME;
-        if is_stuck && is_recent && last.change == *change {
-            Err(last.error.clone())
+        let was_slow = attempt.end >= attempt.start + BACKOFF;
+        let needs_pause = was_slow || matches!(error.fault, Fault::NotUnderstood(_));
+        if needs_pause && now < attempt.end + BACKOFF {
+            Err(error.clone())
         } else {
             Ok(())
         }
@@ -133,36 +99,19 @@ impl RefusalTracker {
         }
         is_due
     }
-
-    fn current(&self, now: Instant) -> Option<&Refusal> {
-        self.last
-            .as_ref()
-            .filter(|last| now < last.ended_at + FORGET_AFTER)
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::os::clock::now;
     use chronik_core::admission::NamedMember;
 
     #[test]
     fn leadership_transfer_needs_healthy_cluster_and_is_rate_limited() {
-        #[expect(
-            clippy::disallowed_methods,
-            reason = "tests need an arbitrary start time"
-        )]
-        let now = Instant::now();
-        let change = Change::Promote(NamedMember {
-            id: "d".to_owned().try_into().unwrap(),
-            name: "d".to_owned(),
-        });
-        let fault = Fault::Refused("unhealthy cluster".to_owned());
-        let error = ServerRequestError {
-            place: String::new(),
-            path: String::new(),
-            fault,
-        };
+        let now = now();
+        let change = promotion();
+        let error = refusal();
         let mut refusals = RefusalTracker::default();
         let mut refuse = |times, all_up, at| {
             (0..times).for_each(|_| refusals.record(&change, &error, all_up, at..at));
@@ -174,12 +123,34 @@ mod tests {
         assert!(!refuse(STUCK_AFTER, true, now));
         let later = now + TRANSFER_INTERVAL;
         assert!(refuse(STUCK_AFTER, true, later));
-        assert!(
-            refusals
-                .problem(later)
-                .unwrap()
-                .contains("unhealthy cluster")
-        );
-        assert_eq!(refusals.problem(later + FORGET_AFTER), None);
+    }
+
+    #[test]
+    fn only_a_slow_refusal_is_followed_by_a_pause() {
+        let start = now();
+        for (took, pauses) in [(Duration::ZERO, false), (BACKOFF, true)] {
+            let end = start + took;
+            let mut refusals = RefusalTracker::default();
+
+            refusals.record(&promotion(), &refusal(), true, start..end);
+
+            assert_eq!(refusals.check_backoff(end).is_err(), pauses);
+            assert!(refusals.check_backoff(end + BACKOFF).is_ok());
+        }
+    }
+
+    fn promotion() -> Change {
+        Change::Promote(NamedMember {
+            id: "d".to_owned().try_into().unwrap(),
+            name: "d".to_owned(),
+        })
+    }
+
+    fn refusal() -> ServerRequestError {
+        ServerRequestError {
+            place: String::new(),
+            path: String::new(),
+            fault: Fault::Refused("unhealthy cluster".to_owned()),
+        }
     }
 }

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use chronik_core::admission::Placement;
 
-use crate::servers::{Driver, ServerMember, ServerPollResult};
+use crate::servers::{Driver, ServerMember, ServerPollResult, ServerRequestError};
 
 /// Interval between checks while replication is complete and the members are unchanged. A check may list every stream
 /// or queue.
@@ -53,11 +53,19 @@ impl ReplicationMonitor {
     }
 
     /// Asks the driver to restore replicas if any are pending. Only the agent that makes the changes calls this.
-    pub(super) async fn restore(&mut self, driver: &dyn Driver, response: &ServerPollResult) {
-        if self.placement.pending.is_some() {
-            let error = driver.restore_replicas(response).await.err();
-            self.restore_error = error.map(|error| format!("cannot restore the replicas: {error}"));
+    pub(super) async fn restore(
+        &mut self,
+        driver: &dyn Driver,
+        response: &ServerPollResult,
+    ) -> Result<(), ServerRequestError> {
+        if self.placement.pending.is_none() {
+            return Ok(());
         }
+
+        let result = driver.restore_replicas(response).await;
+        let error = result.as_ref().err();
+        self.restore_error = error.map(|error| format!("cannot restore the replicas: {error}"));
+        result
     }
 
     /// Returns the error of the latest attempt to restore replicas.
