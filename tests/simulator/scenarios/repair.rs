@@ -8,9 +8,11 @@
 //! REPAIR_SEEDS=7..8 cargo test --no-default-features --test simulator -- repair::random_faults --nocapture
 //! ```
 
+mod addresses;
 mod advice;
 mod directed;
 mod expectations;
+mod failing_steps;
 mod ownership;
 mod recovery;
 mod rejoining;

@@ -3,6 +3,7 @@
 //! Gossip, bootstrap, the membership RPC, the planner, the status and the backup controller are the shipped code. `reconciler`,
 //! `driver`, `launcher` and `recovery` stand in for the I/O around them.
 
+pub(crate) mod addresses;
 mod driver;
 pub(crate) mod faults;
 mod launcher;

@@ -2,7 +2,7 @@
 
 use std::{fmt::Debug, time::Duration};
 
-use chronik_rules::planner::Health;
+use chronik_rules::{planner::Health, status::Code};
 
 use crate::world::{HostIndex, deployment::Deployment};
 
@@ -75,6 +75,23 @@ impl Deployment {
     pub(super) fn expect_health(&mut self, host: HostIndex, expected: Health) -> Checked {
         let health = self.status(host).map(|(status, _)| status.health);
         ensure_eq(health, Some(expected), &format!("the health on n{host}"))
+    }
+
+    /// Returns true if the status on every host has a problem with this code, whose message contains `text`.
+    pub(super) fn all_report(&mut self, code: &Code, text: &str) -> bool {
+        let hosts = self.hosts_with_agent();
+        hosts.into_iter().all(|host| self.reports(host, code, text))
+    }
+
+    /// Returns true if the status on no host has a problem with this code.
+    pub(super) fn none_reports(&mut self, code: &Code) -> bool {
+        let hosts = self.hosts_with_agent();
+        !hosts.into_iter().any(|host| self.reports(host, code, ""))
+    }
+
+    fn reports(&mut self, host: HostIndex, code: &Code, text: &str) -> bool {
+        let mut problems = self.assess(host).problems.into_iter();
+        problems.any(|problem| problem.code == *code && problem.message.contains(text))
     }
 
     pub(super) fn expect_no_violation(&self) -> Checked {

@@ -145,6 +145,10 @@ fn defragmentation_waits_for_a_snapshot_for_disk_space_and_after_a_failure() {
                 &format!("a {obstacle} limits the attempts"),
             )?;
 
+            run.expect_within(90 * SECOND, "every host reports the obstacle", |run| {
+                run.all_report(&Code::DefragBlocked, "n1")
+            })?;
+
             set_obstacle(run, false);
 
             expect_all_files_to_shrink(run).map_err(|why| format!("{obstacle}: {why}"))

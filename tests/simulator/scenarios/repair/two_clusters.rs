@@ -259,6 +259,50 @@ fn no_recovery_begins_while_a_majority_runs_without_agents() {
     }
 }
 
+/// A firewall hides the majority's agents and peer ports, and its client ports require a password. Only the member ids
+/// show that it runs. The mutant ignores them, so `--force` makes a second cluster.
+#[test]
+fn force_does_not_override_a_majority_behind_a_password() {
+    for mutant in [None, Some(Mutant::NoMemberIds)] {
+        let mut run = deploy_three_voters(SEED, Recovery::WithoutStore, mutant);
+        run.inject(FaultKind::OnlyClientPorts, SURVIVOR, FOREVER);
+        run.run_for(FAILURE_DETECTION_TIME);
+
+        let unforced = run.recover(SURVIVOR);
+        assert!(unforced.is_err(), "{mutant:?}\n{}", run.describe());
+
+        let forced = force_recovery(&mut run, Recovery::WithoutStore);
+        run.run_for(30 * SECOND);
+        let has_second_cluster = run.oracle.violations.contains_key(&Property::SingleCluster);
+        assert_eq!(
+            (forced.is_ok(), has_second_cluster),
+            (mutant.is_some(), mutant.is_some()),
+            "{mutant:?}: {forced:?}\n{}",
+            run.describe()
+        );
+    }
+}
+
+/// The opposite mistake: the member ids at the lost majority's client ports are a stranger's, or the survivor's own.
+#[test]
+fn force_overrides_other_servers_behind_a_password() {
+    for neighbour in [Neighbour::Etcd, Neighbour::ProxyTo(SURVIVOR)] {
+        let mut run = deploy_three_voters(SEED, Recovery::WithoutStore, NO_MUTANT);
+        run.inject(FaultKind::OnlyClientPorts, SURVIVOR, FOREVER);
+        inject_on_old_majority(&mut run, FaultKind::PowerCut, FOREVER);
+        for host in OLD_MAJORITY {
+            run.reuse_address(host, neighbour);
+        }
+        run.run_for(FAILURE_DETECTION_TIME);
+
+        let unforced = run.recover(SURVIVOR);
+        assert!(unforced.is_err(), "{neighbour:?}\n{}", run.describe());
+
+        let forced = force_recovery(&mut run, Recovery::WithoutStore);
+        assert_eq!(forced, Ok(()), "{neighbour:?}\n{}", run.describe());
+    }
+}
+
 /// Two of three voters regain power 10 s after a recovery is requested on the third.
 #[test]
 fn returning_majority_cancels_a_pending_recovery() {

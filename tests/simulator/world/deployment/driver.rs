@@ -19,7 +19,7 @@ use super::{
     recovery::derived_id,
     server_id,
 };
-use crate::world::{HostIndex, Simulation};
+use crate::world::HostIndex;
 
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// The time for which the etcd driver watches the leader's incoming messages.
@@ -75,7 +75,7 @@ impl Deployment {
                 is_voter: seat.is_voter,
                 has_run,
                 is_up: None,
-                addresses: vec![Simulation::addr_of(seat.host).to_string()],
+                addresses: vec![seat.listed_address()],
                 number: seat.number,
             };
             (server_id(*id), member)
@@ -109,10 +109,7 @@ impl Deployment {
     ) -> Option<NodeId> {
         let machine = self.world.machine(host);
         let (holders, agents) = (&machine.founding().holders, &machine.membership().members);
-        let (cluster, addr) = (
-            machine.founding().cluster.as_ref()?,
-            Simulation::addr_of(seat.host),
-        );
+        let (cluster, addr) = (machine.founding().cluster.as_ref()?, seat.address);
         let may_hold = |agent: &&Member| {
             agent.addr == addr
                 && (has_run != Some(true)
@@ -227,7 +224,15 @@ impl Deployment {
             Duration::ZERO
         };
         for (id, seat) in self.raft.applied_configuration(host).unwrap().1 {
-            if let Some(reply) = self.neighbour_reply(host, seat.host) {
+            let holder = self.host_at(seat.address);
+            if holder != Some(seat.host) {
+                // In the worst case, the probe mistakes another member at that address for this one.
+                if holder.is_some_and(|it| self.has_server(it) && self.can_probe(host, it)) {
+                    evidence.answering.insert(server_id(*id));
+                } else {
+                    took = PROBE_TIMEOUT;
+                }
+            } else if let Some(reply) = self.neighbour_reply(host, seat.host) {
                 if reply.classify(self.etcd_cluster(host)).is_own_cluster() {
                     evidence.answering.insert(server_id(*id));
                 } else if !matches!(reply, Reply::Members { .. }) {

@@ -79,6 +79,12 @@ pub(crate) enum FaultKind {
     OtherDataDir(DirContents),
     /// The cluster refuses writes.
     NoSpaceAlarm,
+    /// The server refuses every membership change, transfer of the leadership and request to clear an alarm.
+    RefusedSteps,
+    /// The server accepts membership changes and transfers of the leadership, but makes none.
+    IgnoredSteps,
+    /// The host reaches only the others' client ports, which require a password.
+    OnlyClientPorts,
     /// No traffic passes to or from the host.
     Isolation,
     /// No traffic passes between the host and this other one.
@@ -261,6 +267,7 @@ impl Deployment {
                 &[
                     FaultKind::PowerCut,
                     FaultKind::Isolation,
+                    FaultKind::OnlyClientPorts,
                     FaultKind::CutLink(other),
                 ],
             )

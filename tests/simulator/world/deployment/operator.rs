@@ -49,6 +49,8 @@ pub(crate) enum Mutant {
     NoBranches,
     /// A voter whose agent is missing counts as down.
     NoPortChecks,
+    /// A server that requires a password counts as an unidentified program.
+    NoMemberIds,
     UnstoredEjections,
     /// A newer cluster holds a server back only while it answers.
     ForgottenSuccessors,

@@ -91,6 +91,8 @@ enum Fact {
     /// Writes fail, or depend on a slow disk or on a member that is catching up.
     Unavailable,
     Tolerates(usize),
+    /// A voter at its registered address is left after this many failures.
+    KeepsAddress(usize),
     Works(MemberId),
     /// The member does not replicate, or does so slowly.
     Fails(MemberId),
@@ -104,6 +106,12 @@ impl Deployment {
         let is_prompt =
             |id, host| self.raft.works(id, host) && self.raft.servers[host].write_delay.is_zero();
         let can_commit = |id, host| is_prompt(id, host) && !self.raft.is_catching_up(host);
+        let tolerated = self.failures_tolerated();
+        let registered = self
+            .voters()
+            .into_iter()
+            .filter(|it| self.raft.is_registered(*it))
+            .count();
         let is_writable = self.raft.leader.is_some() && !self.raft.is_out_of_space;
         let mut record =
             |fact, holds: bool| holds.then(|| self.oracle.held_at.insert(fact, self.now));
@@ -116,8 +124,11 @@ impl Deployment {
             Fact::Unavailable,
             !is_writable || !raft::is_majority(members, can_commit),
         );
-        for failures in 1..working.len().saturating_sub(voters / 2) {
+        for failures in 1..=tolerated {
             record(Fact::Tolerates(failures), is_writable);
+        }
+        for failures in 1..registered {
+            record(Fact::KeepsAddress(failures), true);
         }
         for (id, seat) in members {
             record(Fact::Works(*id), self.raft.works(*id, seat.host));
@@ -159,6 +170,17 @@ impl Deployment {
         if self.now.subsec_nanos() == 0 {
             (0..self.world.hosts.len()).for_each(|host| self.check_status(host));
         }
+    }
+
+    /// Returns how many working voters can fail. Those at unregistered addresses cannot reach each other, so one of the
+    /// others must be left to lead them.
+    pub(crate) fn failures_tolerated(&self) -> usize {
+        let working = self.working_voters();
+        let quorum = self.raft.voters().count() / 2 + 1;
+        let registered = working.iter().filter(|it| self.raft.is_registered(**it));
+
+        let by_quorum = working.len().saturating_sub(quorum);
+        by_quorum.min(registered.count().saturating_sub(1))
     }
 
     fn check_reachable_clusters(&mut self) {
@@ -324,12 +346,20 @@ impl Deployment {
             .map(|(id, _)| self.age(Fact::Works(id)))
             .collect();
         ages.sort_unstable();
+        let mut age = self.age(Fact::Writable);
         let needed = match claim {
             Fact::Healthy => ages.len().max(self.setup.voters),
-            Fact::Tolerates(failures) => ages.len() / 2 + 1 + failures,
-            Fact::Writable | Fact::Unavailable | Fact::Works(_) | Fact::Fails(_) => return None,
+            Fact::Tolerates(failures) => {
+                age = age.max(self.age(Fact::KeepsAddress(failures)));
+                ages.len() / 2 + 1 + failures
+            }
+            Fact::Writable
+            | Fact::Unavailable
+            | Fact::KeepsAddress(_)
+            | Fact::Works(_)
+            | Fact::Fails(_) => return None,
         };
-        Some(self.age(Fact::Writable).max(*ages.get(needed - 1)?))
+        Some(age.max(*ages.get(needed - 1)?))
     }
 
     fn age(&self, fact: Fact) -> Duration {

@@ -1,6 +1,10 @@
 //! Models what answers at a host's address: its server, or a neighbour that has taken the address over.
 
-use chronik_rules::launch::{EtcdClusterId, Reply};
+use chronik_core::bootstrap::ServerId;
+use chronik_rules::{
+    launch::{EtcdClusterId, Reply},
+    survivors,
+};
 
 use super::{
     CLUSTERS_PER_SITE, Deployment, Lifecycle,
@@ -11,6 +15,8 @@ use super::{
 use crate::world::HostIndex;
 
 const UNRELATED: EtcdClusterId = EtcdClusterId(0x5eed_0000_0700_0001);
+/// The id of a member of that cluster.
+const STRANGE_MEMBER: &str = "5eed";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Neighbour {
@@ -65,12 +71,58 @@ impl Deployment {
             .unwrap_or_else(|| self.server_reply(host, peer))
     }
 
+    /// Returns what the agent on `host` finds at the address of `peer`, where it also tries the client port.
+    pub(super) fn reply_to_agent(&self, host: HostIndex, peer: HostIndex) -> Reply {
+        if !self.suffers(host, &[FaultKind::OnlyClientPorts]) {
+            return self.reply(host, peer);
+        }
+
+        let shown = match self.hosts[peer].neighbour.filter(|_| self.is_vacant(peer)) {
+            Some(Neighbour::Program) => return Reply::Open,
+            Some(Neighbour::Etcd | Neighbour::Namesake | Neighbour::RotatedNamesake) => {
+                Some((STRANGE_MEMBER.to_owned(), Vec::new()))
+            }
+            Some(Neighbour::ProxyTo(backend)) => self.member_ids(backend),
+            None => self.member_ids(peer),
+        };
+        let Some((member, peers)) = shown else {
+            return Reply::Silent;
+        };
+        if self.is_mutant(Mutant::NoMemberIds) {
+            return Reply::Open;
+        }
+
+        let machine = self.world.machine(host);
+        let known = survivors::known_servers(machine.founding());
+        let Some(cluster) = survivors::cluster_by_member_ids(&member, &peers, &known) else {
+            return Reply::Open;
+        };
+        let id: ServerId = format!("etcd:{cluster}/{member}").try_into().unwrap();
+        survivors::client_port_reply(&id, machine.membership(), machine.founding())
+    }
+
+    /// Returns the ids that a running server shows without a password: its own, and those of the members that it reaches.
+    fn member_ids(&self, host: HostIndex) -> Option<(String, Vec<String>)> {
+        if !self.has_server(host) {
+            return None;
+        }
+
+        let (_, members) = self.raft.applied_configuration(host)?;
+        let peers = members
+            .iter()
+            .filter(|(id, seat)| seat.host != host && self.raft.reaches(host, **id, seat.host))
+            .map(|(id, _)| id.to_string());
+        Some((self.raft.data(host).member.to_string(), peers.collect()))
+    }
+
+    fn is_vacant(&self, host: HostIndex) -> bool {
+        self.hosts[host].lifecycle == Lifecycle::Gone || self.suffers(host, &[FaultKind::PowerCut])
+    }
+
     /// Returns `None` unless `host` reaches a neighbour at the address of `peer`.
     pub(super) fn neighbour_reply(&self, host: HostIndex, peer: HostIndex) -> Option<Reply> {
         let neighbour = self.hosts[peer].neighbour?;
-        let is_vacant = self.hosts[peer].lifecycle == Lifecycle::Gone
-            || self.suffers(peer, &[FaultKind::PowerCut]);
-        if !is_vacant || self.is_cut(host, peer) {
+        if !self.is_vacant(peer) || self.is_cut(host, peer) {
             return None;
         }
 

@@ -3,11 +3,12 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
     time::Duration,
 };
 
 use super::ServerKind;
-use crate::world::HostIndex;
+use crate::world::{HostIndex, Simulation};
 
 /// The model's time step.
 pub(crate) const TICK: Duration = Duration::from_millis(250);
@@ -33,6 +34,10 @@ pub(super) struct Seat {
     pub(super) is_voter: bool,
     /// The ordinal, if the server needs one.
     pub(super) number: Option<u16>,
+    /// The registered peer address.
+    pub(super) address: SocketAddr,
+    /// True if that is spelled with a zero before its port.
+    pub(super) is_respelled: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -72,6 +77,8 @@ pub(super) struct Server {
     pub(super) is_hung: bool,
     /// The time that a follower's write takes.
     pub(super) write_delay: Duration,
+    /// The host's address, if it no longer has its first one.
+    pub(super) moved_to: Option<SocketAddr>,
 }
 
 /// The servers of all hosts.
@@ -103,6 +110,14 @@ pub(super) struct Raft {
     pub(super) leader: Option<HostIndex>,
     term: u32,
     now: Duration,
+}
+
+impl Seat {
+    /// Returns the address as the server lists it.
+    pub(super) fn listed_address(&self) -> String {
+        let zero = if self.is_respelled { "0" } else { "" };
+        format!("{}:{zero}{}", self.address.ip(), self.address.port())
+    }
 }
 
 impl Data {
@@ -146,6 +161,18 @@ impl Raft {
         }
     }
 
+    /// Returns the seat of a voter without an ordinal, at the host's present address.
+    fn voter_seat(&self, host: HostIndex) -> Seat {
+        let moved_to = self.servers[host].moved_to;
+        Seat {
+            host,
+            is_voter: true,
+            number: None,
+            address: moved_to.unwrap_or(Simulation::addr_of(host)),
+            is_respelled: false,
+        }
+    }
+
     /// Initialises the data of one of the `founders`.
     pub(super) fn bootstrap(
         &mut self,
@@ -160,9 +187,8 @@ impl Raft {
                 (
                     id,
                     Seat {
-                        host: *host,
-                        is_voter: true,
                         number: has_numbers.then_some(id),
+                        ..self.voter_seat(*host)
                     },
                 )
             });
@@ -184,34 +210,17 @@ impl Raft {
             term: 0,
             version: self.configurations.len(),
         }];
-        self.configurations.push(
-            [(
-                first_member(cluster),
-                Seat {
-                    host,
-                    is_voter: true,
-                    number: None,
-                },
-            )]
-            .into(),
-        );
+        let seat = self.voter_seat(host);
+        self.configurations
+            .push([(first_member(cluster), seat)].into());
         (self.cluster, self.leader) = (cluster, None);
     }
 
     /// Makes the server on `host` the only voter, as `--force-new-cluster` does, and stops it.
     pub(super) fn force_new_cluster(&mut self, host: HostIndex) {
         let (member, version) = (self.data(host).member, self.configurations.len());
-        self.configurations.push(
-            [(
-                member,
-                Seat {
-                    host,
-                    is_voter: true,
-                    number: None,
-                },
-            )]
-            .into(),
-        );
+        let seat = self.voter_seat(host);
+        self.configurations.push([(member, seat)].into());
         let data = self.data_mut(host);
         data.log.truncate(data.applied);
         data.applied += 1;
@@ -446,13 +455,12 @@ impl Raft {
         Some(self.data(leader).last_index())
     }
 
-    /// Proposes a membership change through `host`'s server. Returns the version that the configuration will have.
+    /// Proposes a configuration to the `leader`. Returns the version that it will have.
     pub(super) fn propose(
         &mut self,
-        host: HostIndex,
-        edit: impl FnOnce(usize, &mut Configuration) -> Option<()>,
+        leader: HostIndex,
+        new: Configuration,
     ) -> Result<usize, &'static str> {
-        let leader = self.leader_of(host).ok_or("no leader")?;
         let (version, old) = self.applied_configuration(leader).unwrap();
         let Data {
             log, applied, term, ..
@@ -460,8 +468,6 @@ impl Raft {
         if log[log.len() - 1].version != version || log[applied - 1].term != *term {
             return Err("another change is in progress");
         }
-        let mut new = old.clone();
-        edit(version, &mut new).ok_or("the configuration has changed")?;
         self.check_change(leader, old, &new)?;
         self.configurations.push(new);
         self.append(leader, Some(self.configurations.len() - 1));
@@ -497,6 +503,10 @@ impl Raft {
         }
         if self.kind != ServerKind::Etcd {
             return Ok(());
+        }
+        let urls = BTreeSet::from_iter(new.values().map(Seat::listed_address));
+        if urls.len() < new.len() {
+            return Err("Peer URLs already exists");
         }
         let removes_live =
             voters(old).any(|(id, peer)| !new.contains_key(&id) && is_connected(id, peer));
@@ -641,8 +651,19 @@ impl Raft {
         self.servers[host].process.is_some() && self.holds(id, host)
     }
 
+    /// Returns false if the host is a member, and is listed at an address that it no longer has.
+    pub(super) fn is_registered(&self, host: HostIndex) -> bool {
+        let Some(address) = self.servers[host].moved_to else {
+            return true;
+        };
+        let mut seats = self.configuration().values();
+        seats.all(|seat| seat.host != host || seat.address == address)
+    }
+
+    /// As in etcd, messages pass both ways if either server can dial the other.
     fn connects(&self, host: HostIndex, peer: HostIndex) -> bool {
-        !self.cuts.contains(&(host, peer))
+        let has_address = host == peer || self.is_registered(host) || self.is_registered(peer);
+        has_address && !self.cuts.contains(&(host, peer))
     }
 
     fn is_active(&self, host: HostIndex) -> bool {

@@ -6,14 +6,15 @@ use std::{
 };
 
 use chronik_core::{
-    admission::{Change, JoiningServer, NamedMember},
+    admission::{Change, ClusterObservation, JoiningServer, NamedMember, Step},
     membership::ReservedTag,
     membership_rpc::{AgentStatusReport, ChangeOperation, ChangeResult, ChangeResultKind, Event},
     node::NodeId,
 };
 use chronik_rules::planner::{
-    Desired, Evidence, Inputs, POLL_INTERVAL, Plan, Planner, Request, Safeguard, ServerView,
-    Update, WriteCheck, removal_intent::RemovalIntent, second_voter::NewVoter,
+    AwaitedStep, Desired, Evidence, Inputs, POLL_INTERVAL, Plan, Planner, Request, Safeguard,
+    ServerView, StepError, Update, WriteCheck, removal_intent::RemovalIntent,
+    second_voter::NewVoter,
 };
 
 use super::{
@@ -322,7 +323,11 @@ impl Deployment {
             );
         }
         if plan.clears_space_alarm {
-            self.clear_space_alarm();
+            let result = self.check_accepts_steps(host);
+            if result.is_ok() {
+                self.clear_space_alarm();
+            }
+            self.record_attempt(host, AwaitedStep::ClearAlarm, result);
         }
         if let Some(step) = &plan.step {
             self.survey(host, Some(step.announce_to.clone()), &BTreeSet::new());
@@ -357,8 +362,12 @@ impl Deployment {
             .voters()
             .find(|(id, _)| server_id(*id) == successor);
         if let Some((id, to)) = successor.filter(|_| self.raft.leader == Some(host)) {
-            let result = self.raft.move_leadership(host, id);
+            let mut result = self.check_accepts_steps(host);
+            if result.is_ok() && !self.suffers(host, &[FaultKind::IgnoredSteps]) {
+                result = self.raft.move_leadership(host, id);
+            }
             self.note(format_args!("n{host} hands over to n{to}: {result:?}"));
+            self.record_attempt(host, AwaitedStep::HandOver, result);
         }
     }
 
@@ -378,6 +387,40 @@ impl Deployment {
             self.kill_agent(host);
             return None;
         }
+        let result = self.propose(host, step, &plan.observation);
+        self.note(format_args!(
+            "n{host}: {} ({}): {result:?}",
+            step.change, planned.records[0].cause
+        ));
+        self.record_attempt(
+            host,
+            AwaitedStep::Change(step.change.clone()),
+            result.map(drop),
+        );
+        let version = result.ok()?;
+        self.check_change(version, &planned.records[0]);
+        if self.setup.restarts_at_each_step {
+            self.kill_agent(host);
+        }
+        Some(Phase::Change {
+            plan,
+            version,
+            deadline: self.now + CHANGE_TIMEOUT,
+        })
+    }
+
+    /// Asks the server on `host` to make a change. Returns the version that the configuration will have.
+    fn propose(
+        &mut self,
+        host: HostIndex,
+        step: &Step,
+        observation: &ClusterObservation,
+    ) -> Result<usize, &'static str> {
+        self.check_accepts_steps(host)?;
+        if self.suffers(host, &[FaultKind::IgnoredSteps]) {
+            return Ok(self.raft.version());
+        }
+
         let unused = self.raft.unused_id();
         let find = |members: &Configuration, it: &NamedMember| {
             members.keys().copied().find(|id| server_id(*id) == it.id)
@@ -390,55 +433,62 @@ impl Deployment {
                 .map(|seat| seat.is_voter = true)
         };
         let add = |members: &mut Configuration, it: &JoiningServer, is_voter| {
-            let host = self.world.by_addr[&plan.observation.agents[&it.node]
+            let address = observation.agents[&it.node]
                 .address
                 .as_ref()?
                 .parse()
-                .ok()?];
-            let is_new = members.values().all(|seat| seat.host != host);
-            is_new.then(|| {
-                members.extend([(
-                    unused,
-                    Seat {
-                        host,
-                        is_voter,
-                        number: it.number,
-                    },
-                )])
-            })
+                .ok()?;
+            let seat = Seat {
+                host: self.host_at(address)?,
+                is_voter,
+                number: it.number,
+                address,
+                is_respelled: false,
+            };
+            let is_new = members.values().all(|other| other.host != seat.host);
+            is_new.then(|| members.extend([(unused, seat)]))
         };
-        let result = self
-            .raft
-            .propose(host, |version, members| match &step.change {
-                _ if step
-                    .on_version
-                    .is_some_and(|expected| expected != version as u64) =>
-                {
-                    None
-                }
-                Change::AdmitLearner(it) => add(members, it, false),
-                Change::AdmitVoter(it) => add(members, it, true),
-                Change::Promote(it) => promote(members, it),
-                Change::Remove(it, _) => remove(members, it),
-                Change::RemoveAndPromote { voter, learner } => {
-                    remove(members, voter).and(promote(members, learner))
-                }
-                Change::UpdateAddress { .. } => panic!("no address changes in the model"),
-            });
-        self.note(format_args!(
-            "n{host}: {} ({}): {result:?}",
-            step.change, planned.records[0].cause
-        ));
-        let version = result.ok()?;
-        self.check_change(version, &planned.records[0]);
-        if self.setup.restarts_at_each_step {
-            self.kill_agent(host);
+        let update = |members: &mut Configuration, it, address: &str| {
+            let spelling = self.spelling(address, members);
+            let seat = members.get_mut(&find(members, it)?)?;
+            seat.address = spelling.parse().ok()?;
+            seat.is_respelled = spelling != address;
+            Some(())
+        };
+
+        let leader = self.raft.leader_of(host).ok_or("no leader")?;
+        let (version, members) = self.raft.applied_configuration(leader).unwrap();
+        let members = &mut members.clone();
+        let edited = match &step.change {
+            _ if step.on_version.is_some_and(|it| it != version as u64) => None,
+            Change::AdmitLearner(it) => add(members, it, false),
+            Change::AdmitVoter(it) => add(members, it, true),
+            Change::Promote(it) => promote(members, it),
+            Change::Remove(it, _) => remove(members, it),
+            Change::RemoveAndPromote { voter, learner } => {
+                remove(members, voter).and(promote(members, learner))
+            }
+            Change::UpdateAddress { member, address } => update(members, member, address),
+        };
+        edited.ok_or("the configuration has changed")?;
+        self.raft.propose(leader, members.clone())
+    }
+
+    fn check_accepts_steps(&self, host: HostIndex) -> Result<(), &'static str> {
+        if self.suffers(host, &[FaultKind::RefusedSteps]) {
+            return Err("permission denied");
         }
-        Some(Phase::Change {
-            plan,
-            version,
-            deadline: self.now + CHANGE_TIMEOUT,
-        })
+        Ok(())
+    }
+
+    fn record_attempt(&mut self, host: HostIndex, step: AwaitedStep, result: Result<(), &str>) {
+        let now = self.world.now;
+        let result = result.map_err(|error| StepError {
+            message: error.to_owned(),
+            needs_operator: false,
+        });
+        let planner = &mut self.hosts[host].reconciler.planner;
+        planner.attempts.record(step, result, now..now);
     }
 
     fn take_request(&mut self, host: HostIndex) -> Option<Request> {

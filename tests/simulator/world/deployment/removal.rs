@@ -50,11 +50,10 @@ impl Deployment {
     /// Removes a member without the agents, as `etcdctl member remove` does.
     pub(crate) fn remove_with_server_tool(&mut self, host: HostIndex) {
         let member = raft::member_at(self.raft.configuration(), host).unwrap();
-        self.raft
-            .propose(self.raft.leader.unwrap(), |_, members| {
-                members.remove(&member).map(drop)
-            })
-            .unwrap();
+        let mut members = self.raft.configuration().clone();
+        members.remove(&member);
+        let leader = self.raft.leader.unwrap();
+        self.raft.propose(leader, members).unwrap();
         self.oracle.changed_at = self.now;
         self.note(format_args!("n{host} is removed with the server's tool"));
     }

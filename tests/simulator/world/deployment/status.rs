@@ -147,6 +147,7 @@ impl Deployment {
             },
             recovers_on_start: is_etcd,
             has_readable_data: is_etcd,
+            peer_endpoints: &["raft"],
             probe: if responds { Probe::Up } else { Probe::Down },
             responds,
             has_leader: responds && self.raft.process(host).leader.is_some(),

@@ -199,7 +199,7 @@ impl Deployment {
             let peer = (0..self.hosts.len())
                 .find(|peer| Simulation::addr_of(*peer).to_string() == *address);
             if let Some(peer) = peer {
-                replies.insert(address.clone(), self.reply(host, peer));
+                replies.insert(address.clone(), self.reply_to_agent(host, peer));
             }
         }
 
