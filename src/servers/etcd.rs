@@ -27,6 +27,7 @@ mod progress;
 mod raft_index;
 mod restore;
 mod restore_tools;
+mod revision;
 mod shared_port;
 mod snapshots;
 mod space;

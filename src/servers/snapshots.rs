@@ -23,6 +23,9 @@ pub(crate) struct DataPosition {
     pub(crate) data_version: Option<String>,
 }
 
+/// How far a cluster may have advanced beyond its last known state. It exceeds a week of 1,500 writes a second.
+pub(crate) const REVISION_BUMP: u64 = 1_000_000_000;
+
 /// A request to make a new cluster whose only member is the local server.
 #[derive(Debug, Clone)]
 pub(crate) struct RestoreJob {
@@ -36,8 +39,10 @@ pub(crate) struct RestoreJob {
     pub(crate) token: String,
     /// The id that a new etcd cluster gets; `None` for the one that follows from the token.
     pub(crate) etcd_cluster: Option<EtcdClusterId>,
-    /// The amount by which to advance revisions that clients may have seen.
+    /// The least amount by which to advance revisions that clients may have seen; 0 to leave them as they are.
     pub(crate) revision_bump: u64,
+    /// The highest log index among the store's backups.
+    pub(crate) backed_up_index: Option<u64>,
     /// The server's command, as given to `exec`.
     pub(crate) command: Vec<OsString>,
     /// The `--set` values of `exec`, and their defaults.

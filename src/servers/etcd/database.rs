@@ -1,4 +1,4 @@
-//! Accesses the applied index, the alarms, members and users in etcd's database, for which etcd's tools have no command.
+//! Accesses the applied index, revisions, alarms, members and users in etcd's database, for which etcd's tools have no command.
 //!
 //! The file is a bbolt database of version 2, in native byte order. Its first two pages are alternate headers that name
 //! the root of a B+ tree. That tree maps each bucket's name to a tree of its own.
@@ -78,6 +78,12 @@ pub(super) fn get(path: &Path, bucket: &[u8], key: &[u8]) -> io::Result<Option<V
     Ok(find(read(path, |reader| reader.bucket(bucket))?, key).map(|value| value.bytes))
 }
 
+/// Returns the greatest key of a bucket of any size.
+pub(super) fn last_key(path: &Path, bucket: &[u8]) -> io::Result<Option<Vec<u8>>> {
+    let pairs = read(path, |reader| reader.last_pairs(bucket))?;
+    Ok(pairs.into_iter().map(|(key, _)| key).max())
+}
+
 /// Replaces the part `old` of a value by `new`, which is as long. Pages have no checksum, so nothing else changes.
 /// Fails as for an invalid database if the key is missing, its value lacks `old`, or `new` is empty.
 pub(super) fn overwrite(
@@ -151,23 +157,46 @@ struct Reader {
 impl Reader {
     /// Returns the keys and values of a bucket, or `None` if the file is invalid. A missing bucket is empty.
     fn bucket(&mut self, name: &[u8]) -> Option<Pairs> {
-        let header = self.latest_header()?;
-        let root = self.page(header.root_page)?;
-        let Some(bucket) = find(self.pairs(root)?, name) else {
+        let Some(bucket) = find(self.buckets()?, name) else {
             return Some(Vec::new());
         };
 
-        let root_page = u64_at(&bucket.bytes, 0)?;
-        let page = if root_page == 0 {
-            // A small bucket's only page follows its header.
-            Extent {
-                offset: bucket.offset + HEADER_BYTES as u64,
-                bytes: bucket.bytes.get(HEADER_BYTES..)?.to_vec(),
-            }
-        } else {
-            self.page(root_page)?
+        let root = self.root_of(&bucket)?;
+        self.pairs(root)
+    }
+
+    /// Like [`Self::bucket`], but reads only the last leaf.
+    fn last_pairs(&mut self, name: &[u8]) -> Option<Pairs> {
+        let Some(bucket) = find(self.buckets()?, name) else {
+            return Some(Vec::new());
         };
+
+        let mut page = self.root_of(&bucket)?;
+        while u16_at(&page.bytes, 8)? == BRANCH {
+            let element_count = usize::from(u16_at(&page.bytes, 10)?);
+            let last_element = page.bytes.get(element_count * HEADER_BYTES..)?;
+            page = self.page(u64_at(last_element, 8)?)?;
+        }
         self.pairs(page)
+    }
+
+    fn buckets(&mut self) -> Option<Pairs> {
+        let header = self.latest_header()?;
+        let root = self.page(header.root_page)?;
+        self.pairs(root)
+    }
+
+    fn root_of(&mut self, bucket: &Extent) -> Option<Extent> {
+        let root_page = u64_at(&bucket.bytes, 0)?;
+        if root_page != 0 {
+            return self.page(root_page);
+        }
+
+        // A small bucket's only page follows its header.
+        Some(Extent {
+            offset: bucket.offset + HEADER_BYTES as u64,
+            bytes: bucket.bytes.get(HEADER_BYTES..)?.to_vec(),
+        })
     }
 
     /// Reads the page size, and returns the newer of the valid file headers.

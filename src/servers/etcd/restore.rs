@@ -21,7 +21,7 @@ use super::{
     messages::hex,
     raft_index,
     restore_tools::{DATABASE, LOG, RestoreTools, has_checksum},
-    wal, wal_dir,
+    revision, wal, wal_dir,
 };
 use crate::{
     os::{atomic_file::sync_dir, mounts::free_bytes},
@@ -33,12 +33,14 @@ use crate::{
             template::sanitize_name,
             wrapped_command::ServerCommandLine,
         },
-        snapshots::{Login, RestoreJob, StoredPosition},
+        snapshots::{Login, REVISION_BUMP, RestoreJob, StoredPosition},
         staging::{Staging, remove_tree, rename},
     },
 };
 
 const SNAP_DIR: &str = "member/snap";
+/// A higher index is taken for damage. A million entries a second need 285 years to reach it.
+const MAX_INDEX: u64 = 1 << 53;
 
 /// Returns the committed index and the end of the log in a stopped member's data. Both are unknown without a log.
 pub(super) fn stored_position(dirs: &ServerDataDirs) -> io::Result<StoredPosition> {
@@ -84,6 +86,7 @@ pub(super) fn prepare_detached(
         token: format!("detached-{}", unix_ms()),
         etcd_cluster: None,
         revision_bump: 0,
+        backed_up_index: None,
         command: server.to_vec(),
         set: Vec::new(),
         login: None,
@@ -139,29 +142,30 @@ fn restore_data(
     tools: &RestoreTools<'_>,
     job: &RestoreJob,
     login: Option<&Login>,
-    mut flags: Vec<String>,
+    flags: Vec<String>,
 ) -> io::Result<PathBuf> {
+    let must_advance = job.revision_bump > 0;
+    let is_old_tool = must_advance && !tools.can_bump_revision()?;
+
     // `share` makes the snapshot readable by the user that the tools run as. Without a snapshot, `survivor_source`
     // applies the rest of the stopped member's log to its database, in a copy.
-    let source = match &job.snapshot {
-        Some(snapshot) => snapshot_source(tools, &job.dirs, &tools.share(snapshot)?, login)?,
+    let mut source = match &job.snapshot {
+        Some(snapshot) => {
+            let shared = tools.share(snapshot)?;
+            snapshot_source(tools, &job.dirs, &shared, login, is_old_tool)?
+        }
         None => survivor_source(tools, &job.dirs, login)?,
     };
+    if is_old_tool && job.snapshot.is_none() {
+        // This may be the only copy, so it is restored even if its revision cannot be advanced.
+        source = prepare_revision(tools, &source).unwrap_or(source);
+    }
 
-    // Clients may have seen later revisions than the source has, so the revision is advanced if the tool can do that.
-    if job.revision_bump > 0 && tools.can_bump_revision()? {
-        flags.push(format!("--bump-revision={}", job.revision_bump));
-        flags.push("--mark-compacted".to_owned());
-    }
-    let restored = tools.restore(&source, "restored", &flags)?;
-    if job.revision_bump > 0 {
-        // `source` may be a replayed copy, whose index has started again.
-        let old_index = match &job.snapshot {
-            Some(snapshot) => database::applied_index(snapshot)?,
-            None => stored_data(&job.dirs)?.1.committed_index(),
-        };
-        raft_index::advance(&restored, old_index + job.revision_bump)?;
-    }
+    let restored = if must_advance {
+        restore_ahead(tools, job, &source, flags, is_old_tool)?
+    } else {
+        tools.restore(&source, "restored", &flags)?
+    };
     if let Some(cluster) = job.etcd_cluster {
         log_tail::set_cluster_id(&restored.join(LOG), cluster.0)?;
     }
@@ -186,14 +190,63 @@ fn restore_data(
     Ok(restored)
 }
 
+/// Restores `source` at a later revision and Raft index than any client has seen, and returns the directory.
+fn restore_ahead(
+    tools: &RestoreTools<'_>,
+    job: &RestoreJob,
+    source: &Path,
+    mut flags: Vec<String>,
+    is_old_tool: bool,
+) -> io::Result<PathBuf> {
+    // `source` may be a replayed copy, whose index has started again.
+    let old_index = match &job.snapshot {
+        Some(snapshot) => database::applied_index(snapshot)?,
+        None => stored_data(&job.dirs)?.1.committed_index(),
+    };
+    // The host may have no data, or damaged data.
+    let local_index = database::applied_index(&job.dirs.dir.join(DATABASE)).ok();
+    let bump = bump(
+        job.revision_bump,
+        old_index,
+        local_index.max(job.backed_up_index),
+    );
+
+    if !is_old_tool {
+        flags.push(format!("--bump-revision={bump}"));
+        flags.push("--mark-compacted".to_owned());
+    }
+    let restored = tools.restore(source, "restored", &flags)?;
+    if is_old_tool {
+        revision::advance(&restored.join(DATABASE), bump)?;
+    }
+
+    raft_index::advance(&restored, old_index + bump)?;
+    Ok(restored)
+}
+
+/// Returns how far to advance a copy at `index`. The `least` amount follows from the number of recoveries since, but an
+/// import or a reinstatement takes a cluster further than that number says.
+fn bump(least: u64, index: u64, highest_known: Option<u64>) -> u64 {
+    let reached = highest_known.filter(|known| *known <= MAX_INDEX);
+    let lag = reached.unwrap_or(index).saturating_sub(index);
+    least.max(lag + REVISION_BUMP)
+}
+
+/// Returns a database like `source` whose revision can be advanced without the restore tool.
+fn prepare_revision(tools: &RestoreTools<'_>, source: &Path) -> io::Result<PathBuf> {
+    let request = revision::preparation(source)?;
+    replay_if_needed(tools, source, Vec::from_iter(request))
+}
+
 /// Checks that `snapshot` ends in a checksum, which is not verified here, that there is room to restore it, and, if
 /// etcd's executable was found, that etcd starts on a copy of it. Returns the file to restore: `snapshot` itself, or a
-/// copy to which etcd has added the agent's user.
+/// copy in which etcd has added the agent's user, or has prepared the revision for an old restore tool.
 fn snapshot_source(
     tools: &RestoreTools<'_>,
     dirs: &ServerDataDirs,
     snapshot: &Path,
     login: Option<&Login>,
+    is_old_tool: bool,
 ) -> io::Result<PathBuf> {
     let incomplete = || {
         io::Error::other(
@@ -207,23 +260,26 @@ fn snapshot_source(
     }
     let bytes = used_bytes.map_err(|_| incomplete())?;
 
-    let user_requests = match login {
+    let mut requests = match login {
         Some(login) => agent_user::requests(snapshot, login)?,
         None => Vec::new(),
     };
+    if is_old_tool && tools.can_replay() {
+        requests.extend(revision::preparation(snapshot)?);
+    }
 
-    // Adding the agent's user leaves a second copy of the database beside the restored one.
-    let copies = if user_requests.is_empty() { 1 } else { 2 };
+    // Applying requests leaves a second copy of the database beside the restored one.
+    let copies = if requests.is_empty() { 1 } else { 2 };
     // A running etcd exits if it cannot allocate more of its log, so room is left for that log too.
     let is_etcd_running = database::is_in_use(&dirs.dir.join(DATABASE));
     let logs = if is_etcd_running { 2 } else { 1 };
     check_space(&dirs.dir, copies * bytes + logs * WAL_BYTES)?;
 
-    if user_requests.is_empty() {
+    if requests.is_empty() {
         tools.try_start(snapshot)?;
         return Ok(snapshot.to_owned());
     }
-    tools.replay(snapshot, user_requests)
+    tools.replay(snapshot, requests)
 }
 
 /// Returns a database with all the stopped member's data.
@@ -437,4 +493,24 @@ fn remove_legacy_staging(dirs: &ServerDataDirs) -> io::Result<()> {
         remove_tree(log_dir)?;
     }
     remove_tree(&staged.dir)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const BILLION: u64 = 1_000_000_000;
+
+    #[test]
+    fn copy_is_advanced_beyond_both_the_recoveries_since_and_the_known_indexes() {
+        assert_eq!(bump(2 * BILLION, 40, None), 2 * BILLION);
+        assert_eq!(bump(2 * BILLION, 40, Some(90)), 2 * BILLION);
+        assert_eq!(bump(BILLION, 7 * BILLION, Some(90)), BILLION);
+        assert_eq!(bump(2 * BILLION, 40, Some(7 * BILLION)), 8 * BILLION - 40);
+    }
+
+    #[test]
+    fn index_of_damaged_data_is_ignored() {
+        assert_eq!(bump(BILLION, 40, Some(u64::MAX)), BILLION);
+    }
 }

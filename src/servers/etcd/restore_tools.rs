@@ -13,7 +13,7 @@ use tokio::process::Command;
 use super::{
     database,
     installation::{self, Installation, MAX_OUTPUT_BYTES},
-    log_tail,
+    log_tail, revision,
 };
 use crate::servers::{
     launch::{data_archive::data_bytes, wrapped_command::ServerCommandLine},
@@ -105,6 +105,11 @@ impl<'a> RestoreTools<'a> {
         Ok(String::from_utf8_lossy(&help).contains("--bump-revision"))
     }
 
+    /// Returns true if etcd's executable was found.
+    pub(super) fn can_replay(&self) -> bool {
+        self.etcd.is_some()
+    }
+
     /// Creates the data directory `name` from the database or snapshot `source`, and returns its path.
     pub(super) fn restore(
         &self,
@@ -124,7 +129,7 @@ impl<'a> RestoreTools<'a> {
 
     /// Checks that etcd starts on a copy of `snapshot`, unless etcd's executable cannot be found.
     pub(super) fn try_start(&self, snapshot: &Path) -> io::Result<()> {
-        if self.etcd.is_none() {
+        if !self.can_replay() {
             return Ok(());
         }
         let copy = self.replay(snapshot, Vec::new())?;
@@ -158,6 +163,10 @@ impl<'a> RestoreTools<'a> {
 
     /// Appends `requests` to the log in the data directory `dir`, and runs etcd until they are in its database.
     fn apply(&self, dir: &Path, mut requests: Vec<Vec<u8>>) -> io::Result<()> {
+        let ends_with_compaction = requests
+            .last()
+            .is_some_and(|request| revision::is_compaction(request));
+
         // Some versions save an entry's index before its effects, so empty entries mark the end. There are two, because
         // etcd may save only every other index. `append` returns the index of the second.
         requests.extend([Vec::new(), Vec::new()]);
@@ -166,6 +175,8 @@ impl<'a> RestoreTools<'a> {
         let copy = dir.join(DATABASE);
         let applied_index = || database::applied_index(&copy).ok();
         let is_applied = || applied_index().is_some_and(|index| index >= first_end_marker);
+        let is_compacting =
+            || ends_with_compaction && !revision::is_compacted(&copy).unwrap_or(false);
 
         let etcd = self.etcd.as_deref().unwrap_or(Path::new("etcd"));
         let mut command = self.command(etcd);
@@ -174,7 +185,7 @@ impl<'a> RestoreTools<'a> {
         let stall_limit = (STALL_TIMEOUT, applied_index);
         let run_etcd = subprocess::run_while(command, &[], stall_limit, MAX_OUTPUT_BYTES);
         let wait_until_applied = async {
-            while !is_applied() {
+            while !is_applied() || is_compacting() {
                 tokio::time::sleep(REPLAY_POLL_INTERVAL).await;
             }
         };

@@ -243,6 +243,7 @@ impl Scratch {
             token: uuid::Uuid::from_bytes(rand::random()).to_string(),
             etcd_cluster: None,
             revision_bump: 0,
+            backed_up_index: None,
             command: Vec::new(),
             set: Vec::new(),
             login: None,

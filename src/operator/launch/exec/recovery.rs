@@ -25,7 +25,10 @@ use super::{
     old_data, unsupervised_run,
 };
 use crate::{
-    api::{self, backup::BackupEntry},
+    api::{
+        self,
+        backup::{BackupEntry, BackupList},
+    },
     backup_state::LauncherReport,
     backup_store,
     cli::{
@@ -41,7 +44,7 @@ use crate::{
             error::ExecError,
             restore_journal::{self, RestoreJournal},
         },
-        snapshots::{RestoreJob, Snapshots, StoredPosition},
+        snapshots::{REVISION_BUMP, RestoreJob, Snapshots, StoredPosition},
     },
 };
 
@@ -57,8 +60,6 @@ const MAX_LONG_ATTEMPTS: u32 = 3;
 const MAX_LOCAL_ATTEMPTS: u32 = 3;
 /// How long an export may neither change the data's volume nor upload anything.
 const EXPORT_STALL_TIMEOUT: Duration = Duration::from_secs(300);
-/// What each generation adds to the revision. It exceeds a week of 1,500 writes a second.
-const REVISION_BUMP: u64 = 1_000_000_000;
 
 pub(super) struct Restorer {
     server: Arc<LocalServer>,
@@ -720,6 +721,7 @@ impl Restorer {
                 .map(|id| id.successor(rand::random())),
             // Clients may have seen later revisions than the copy has, in each generation since it was current.
             revision_bump: REVISION_BUMP * u64::from(restoration.generations),
+            backed_up_index: backed_up_index(client, &restoration).await,
             command: self.server.command.clone(),
             set: self.server.configuration.set().to_vec(),
             login,
@@ -785,6 +787,16 @@ impl Restorer {
         journal.staged.is_installed = true;
         journal.write(&self.server.dirs.dir)
     }
+}
+
+/// Returns the highest index among the store's backups. A recovery goes on without it if they cannot be listed.
+async fn backed_up_index(client: &Client, restoration: &Restoration) -> Option<u64> {
+    if restoration.is_local() {
+        return None;
+    }
+
+    let list: BackupList = client.get_json("/v1/backups").await.ok()?;
+    list.backups.iter().filter_map(|backup| backup.index).max()
 }
 
 /// Repeats `report` until `work` is done.
