@@ -5,6 +5,7 @@ import itertools
 import threading
 from contextlib import ExitStack
 
+from connected_client import ConnectedClient
 from hosts import AGENT, REPO, Host, eventually, shell
 
 DOCUMENTED_SEEDS = "provider=dns name=_chronik._udp.example.com"
@@ -74,6 +75,7 @@ class Cluster:
     def __init__(self, directory, name, version, secure):
         self.dir, self.name, self.version, self.secure = directory, name, version, secure
         self.all_hosts, self.writers = [], []
+        self.cleanup = ExitStack()
         # Shared by the writers, so that an earlier write cannot hide the loss of a later one.
         self.numbers = itertools.count()
         self.size, self.agent_flags = 3, "--replace-failed 5s"
@@ -201,7 +203,13 @@ class Cluster:
         self.writers[-1].wait_for_progress()
         return self.writers[-1]
 
+    def connect_client(self):
+        """Starts a client of etcd that is never restarted. The agents must have the password."""
+        self.kind.add_client_user()
+        return ConnectedClient(self, self.cleanup)
+
     def close(self):
+        self.cleanup.close()
         for writer in self.writers:
             writer.stopped.set()
         for host in self.hosts:

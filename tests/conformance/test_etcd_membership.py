@@ -4,6 +4,7 @@ import re
 
 import pytest
 from cluster import documented
+from connected_client import COMPACTED
 from hosts import FIND_ETCD, REPO, eventually, time_limit
 
 KEY = "--encrypt-key-file /etc/chronik-agent/key"
@@ -130,15 +131,17 @@ def test_cluster_repairs_itself_and_grows(cluster):
 
 def test_spare_replaces_a_stopped_host_with_the_shipped_unit(cluster):
     cluster.agent_flags += " --voters 3"
+    cluster.kind.expect_users()
     command = re.search("^ExecStart=(.*)", (REPO / "deploy/systemd/etcd.service").read_text(), re.MULTILINE)[1]
     for host in [cluster.add_host() for _ in range(3)]:
         host.commands["server"] = re.sub(r"\S+/bin/", "", command).replace("%S", "/var/lib").replace("%H", host.name)
-    first, _, stopped = founders = cluster.bootstrap()
+    stopped, first, _ = founders = cluster.bootstrap()
     cluster.assert_no_outage_was_reported()
     spare = cluster.add_spare()
     eventually(lambda: len(spare.wait_for_decision("join", voting=False)["members"]) == 4)
     assert cluster.kind.voters(first) == set(founders)
 
+    client = cluster.connect_client()
     writer, agent = cluster.start_writer(), stopped.services["agent"]
     stopped.kill("server")
     stopped.stop()
@@ -146,6 +149,7 @@ def test_spare_replaces_a_stopped_host_with_the_shipped_unit(cluster):
     stopped.destroy()
     cluster.wait_for_voters()
     writer.verify()
+    assert COMPACTED not in client.check()
 
 
 @pytest.mark.nightly
@@ -347,7 +351,9 @@ def bootstrap_with_an_incomplete_log(cluster):
 
 def test_recovery_from_lost_quorum_and_backups(cluster):
     cluster.agent_flags = "--replace-failed 1h"
+    cluster.kind.expect_users()
     first, second, third = hosts = bootstrap_with_an_incomplete_log(cluster)
+    client = cluster.connect_client()
     eventually(lambda: cluster.kind.write(first, 1))
 
     recover = f"voters recover --keep {first} --yes --timeout 1s"
@@ -370,6 +376,7 @@ def test_recovery_from_lost_quorum_and_backups(cluster):
     second.start()
     third.start()
     cluster.wait_for_voters()
+    assert COMPACTED in client.check()
     for host in hosts:
         host.check("rm -r /var/lib/etcd/.chronik-old-data")
 
@@ -405,6 +412,7 @@ def test_recovery_from_lost_quorum_and_backups(cluster):
     eventually(lambda: any(host.run(keep(host)).ok for host in (first, second)))
     cluster.wait_for_voters()
     assert first.old_data() and second.old_data()
+    assert COMPACTED in client.check()
 
 
 def test_survivor_is_lost_before_the_others_have_copied_its_data(cluster):

@@ -6,8 +6,10 @@ from contextlib import contextmanager
 
 import pytest
 from cluster import Cluster, Writer
+from connected_client import COMPACTED
 from hosts import Host, eventually
 from packages import VERSIONS
+from test_recovery import store_flag
 
 # Chronik cannot transfer leadership or copy messages to a new member, so it has its own scenarios in test_chronik.py.
 KINDS = [kind for kind in VERSIONS if kind != "chronik"]
@@ -90,14 +92,21 @@ def test_replace_every_host(new_cluster, step, record_property, kind, version, s
     if kind in ("etcd", "nats"):
         cluster.assert_no_outage_was_reported()
     record_property("version", originals[0].api("/v1/self")["driver"]["version"])
+    client = cluster.connect_client() if kind == "etcd" and secure else None
     writer = cluster.start_writer()
+
+    def check_client():
+        if client:
+            assert COMPACTED not in client.check()
 
     with step("leader removed"):
         remove_and_replace_leader(cluster, writer)
+    check_client()
 
     while remaining := [host for host in originals if host.alive]:
         with step("dead host replaced"):
             replace_one_of(cluster, writer, remaining)
+    check_client()
 
     with step("lost disk"):
         cluster.hosts[0].lose_disk()
@@ -112,6 +121,7 @@ def test_replace_every_host(new_cluster, step, record_property, kind, version, s
             host.start()
         cluster.wait_for_voters()
     writer.wait_for_progress()
+    check_client()
 
     record_property("writes lost", f"0 of {writer.verify()}")
     eventually(cluster.kind.check_replicas, errors=(AssertionError, *cluster.kind.errors))
@@ -151,13 +161,24 @@ def test_five_voters(new_cluster, step, record_property, kind):
 
 
 @pytest.mark.nightly
-@pytest.mark.parametrize("kind", ["etcd", "redis", "zookeeper"])
+@pytest.mark.parametrize(
+    ("kind", "setup"),
+    [("etcd", "key"), ("etcd", "store"), ("etcd", "keyless"), ("redis", "key"), ("zookeeper", "key")],
+)
 @pytest.mark.parametrize("keep", ["leader", "follower"])
-def test_recover_from_lost_majority(new_cluster, step, kind, keep):
+def test_recover_from_lost_majority(new_cluster, step, kind, setup, keep):
     cluster = new_cluster(kind)
+    if kind == "etcd":
+        cluster.kind.expect_users()
+    if setup == "store":
+        cluster.agent_flags += f" {store_flag(cluster)}"
+    if setup == "keyless":
+        for _ in range(3):
+            cluster.add_host().edit("agent", "--encrypt-key-file /etc/chronik-agent/key", "")
     hosts, leader = cluster.bootstrap(), cluster.leader()
     survivor = next(host for host in hosts if (host is leader) == (keep == "leader"))
     others = [host for host in hosts if host is not survivor]
+    client = cluster.connect_client() if kind == "etcd" else None
     writer = cluster.start_writer()
     writer.verify()
     with step("recovered"):
@@ -169,3 +190,7 @@ def test_recover_from_lost_majority(new_cluster, step, kind, keep):
             survivor.start()
         cluster.wait_for_voters()
     writer.verify()
+
+    if client:
+        # Without a key, `--force-new-cluster` continues the survivor's history.
+        assert (COMPACTED in client.check()) == (setup != "keyless")

@@ -9,6 +9,7 @@ from uuid import uuid4
 
 import pytest
 from aws_double import etcd_group
+from connected_client import COMPACTED
 from hosts import FIND_ETCD, consistently, eventually
 
 RESTORE = "chronik-agent backup restore --i-will-lose-data --yes"
@@ -138,7 +139,9 @@ def test_only_destroyed_volumes_are_proof(group):
 
 
 def test_survivor_does_not_trust_the_last_reports_of_failed_voters(group):
+    group.agent_flags += " --server-secret-file /etc/chronik-agent/secret"
     cluster, hosts = group.cluster, group.bootstrap()
+    client = cluster.connect_client()
     wait_until_recorded(hosts, "volumes")
     *lost, survivor = cluster.leader_first()
     for host in lost:
@@ -153,6 +156,7 @@ def test_survivor_does_not_trust_the_last_reports_of_failed_voters(group):
     log = survivor.log("agent")[logged:]
     assert "cancelling" not in log and "3 of 3 voters" not in log, log
     eventually(lambda: "has just been recovered" in survivor.problems().get("below_target", {}).get("fix", ""))
+    assert COMPACTED in client.check()
 
 
 @pytest.mark.nightly
@@ -172,9 +176,11 @@ def test_last_voter_backs_up_before_its_termination(group):
 
 def test_hosts_report_the_loss_and_a_corrupt_backup_is_skipped(cluster):
     cluster.agent_flags += " --auto-recover"
+    cluster.kind.expect_users()
     for _ in range(3):
         cluster.add_host().write("/etc/machine-id", uuid4().hex)
     hosts = cluster.bootstrap()
+    client = cluster.connect_client()
     wait_until_recorded(hosts, "host")
     cluster.kind.write(cluster.leader(), 1)
     good = back_up(cluster)
@@ -216,6 +222,7 @@ def test_hosts_report_the_loss_and_a_corrupt_backup_is_skipped(cluster):
     assert_recovered(cluster, good)
     assert cluster.kind.read(hosts[0]) == {1}
     assert [it["id"] for it in hosts[0].api("/v1/backups")["backups"] if it["corrupt"]] == [bad]
+    assert COMPACTED in client.check()
 
 
 @pytest.mark.nightly
@@ -450,7 +457,9 @@ def test_working_cluster_is_not_stopped_without_the_restore_tool(cluster):
 
 @pytest.mark.parametrize("how", ["together", pytest.param("in turn", marks=pytest.mark.nightly)])
 def test_orderly_shutdown_under_writes_loses_nothing(cluster, how):
+    cluster.kind.expect_users()
     hosts = cluster.bootstrap()
+    client = cluster.connect_client()
     back_up(cluster)
     writer = cluster.start_writer()
     with ThreadPoolExecutor(3 if how == "together" else 1) as pool:
@@ -463,13 +472,17 @@ def test_orderly_shutdown_under_writes_loses_nothing(cluster, how):
     eventually(lambda: "none of its members is within reach" in successors[0].run(RESTORE).text)
     eventually(lambda: successors[0].check(advised_restore(successors[0])))
     writer.verify()
+    assert COMPACTED in client.check()
 
 
 def test_restore_checks_the_space_first_and_can_be_undone(cluster):
+    cluster.kind.expect_users()
     for _ in range(3):
         cluster.add_host().check("mkdir /var/lib/etcd && mount -t tmpfs -o size=1g tmpfs /var/lib/etcd")
     hosts = cluster.bootstrap()
+    client = cluster.connect_client()
     wrong = back_up(cluster)
+    client.check()
     cluster.kind.write(hosts[0], 1)
     servers = [host.check(FIND_ETCD) for host in hosts]
     hosts[1].check("mount -o remount,size=140m /var/lib/etcd")
@@ -479,10 +492,12 @@ def test_restore_checks_the_space_first_and_can_be_undone(cluster):
     printed = eventually(lambda: hosts[0].check(f"{RESTORE} {wrong} 2>&1"))
     assert_recovered(cluster, wrong)
     assert not cluster.kind.read(hosts[0])
+    assert COMPACTED in client.check()
     (undo,) = (it["id"] for it in hosts[0].api("/v1/backups")["backups"] if f"restore {it['id']}" in printed)
     assert re.search(f"{undo} .* final ", hosts[0].check("chronik-agent backup list")) and "it lacks" not in printed
     eventually(lambda: hosts[2].check(f"{RESTORE} {undo}"))
     eventually(lambda: cluster.kind.read(hosts[0]) == {1})
+    assert COMPACTED in client.check()
 
 
 @pytest.mark.nightly

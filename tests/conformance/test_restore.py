@@ -43,11 +43,19 @@ def test_second_restore_does_not_revive_the_first_cluster(new_cluster):
 def test_restores_without_a_gossip_key(new_cluster):
     cluster = new_cluster("etcd")
     cluster.agent_flags = ""
+    cluster.kind.expect_users()
     for _ in range(3):
         cluster.add_host().edit("agent", "--encrypt-key-file /etc/chronik-agent/key", "")
     cluster.bootstrap()
+    client = cluster.connect_client()
+    for _ in range(5):
+        client.check()
     writer = cluster.start_writer()
     writer.verify()
     for token in ("first", "second"):
         restore_and_adopt(cluster, "server_disagrees", token, has_key=False)
     writer.verify()
+
+    # As the runbook says, a restore by hand needs a restart of the clients.
+    with pytest.raises(AssertionError, match="the Raft index has gone back"):
+        client.check()

@@ -7,6 +7,7 @@ from contextlib import contextmanager
 import pytest
 from aws_double import s3_error
 from cluster import Cluster
+from connected_client import COMPACTED
 from hosts import FIND_ETCD, consistently, eventually
 from stores import BUCKET, FOLDER, PREFIX, etcd_with_store
 from test_backup import add_host, back_up, backups, grow, name, put, start
@@ -16,8 +17,9 @@ READS = {"s3:ListBucket", "s3:GetObject"}
 
 
 @pytest.fixture
-def directory(new_cluster):
-    with etcd_with_store(new_cluster, "directory") as both:
+def directory(new_cluster, request):
+    version = getattr(request, "param", "current")
+    with etcd_with_store(lambda kind: new_cluster(kind, version), "directory") as both:
         yield both
 
 
@@ -118,20 +120,28 @@ def test_blank_hosts_start_from_a_source_only_once(bucket):
         eventually(lambda: all(saved | {1000000} <= staging.kind.read(host) for host in hosts))
 
 
+@pytest.mark.parametrize("directory", ["current", "system"], indirect=True)
 def test_garbage_stops_nothing_and_a_plain_snapshot_can_be_undone(directory):
     cluster, store = directory
+    cluster.kind.expect_users()
     (host,) = start(cluster, store)
+    client = cluster.connect_client()
     put(cluster, "key-1 1")
-    host.check("etcdctl snapshot save plain.db && head -c 100000 /dev/urandom > garbage.db")
+    host.check(f"etcdctl {cluster.kind.client_flags} snapshot save plain.db")
+    host.check("head -c 100000 /dev/urandom > garbage.db")
     put(cluster, "key-2 2")
+    client.check()
     server = host.check(FIND_ETCD)
     assert_fails(host, f"{RESTORE} --from garbage.db", "uploaded it")
     assert host.check(FIND_ETCD) == server and not host.api("/v1/status")["backup"]["recovering"]
 
     printed = host.check(f"{RESTORE} --from plain.db 2>&1")
     eventually(lambda: cluster.kind.read(host) == {1})
+    assert COMPACTED in client.check()
+
     host.check(re.search("undo.*`(.*)`", printed)[1] + " --yes")
     eventually(lambda: cluster.kind.read(host) == {1, 2})
+    assert COMPACTED in client.check()
 
 
 @pytest.mark.nightly

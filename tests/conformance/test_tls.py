@@ -7,6 +7,7 @@ from urllib.request import HTTPSHandler, ProxyHandler, build_opener
 
 import pytest
 from cluster import documented
+from connected_client import COMPACTED
 from hosts import AGENT, consistently, eventually, shell
 
 NIGHTLY = pytest.mark.nightly
@@ -74,6 +75,13 @@ def wait_until_secure(cluster):
     eventually(lambda: [check(host) for host in cluster.hosts])
 
 
+def change_agents_password(cluster):
+    (cluster.dir / "password").write_text("rotated\n")
+    cluster.kind.etcdctl(cluster.hosts[0], f"user passwd root --interactive=false <{cluster.dir}/password")
+    for host in cluster.hosts:
+        host.write("/etc/chronik-agent/secret", "root:rotated\n", 0o600)
+
+
 def expiry(host, role="server"):
     return host.metric(f'chronik_agent_certificate_expiry_timestamp_seconds{{certificate="{role}"')
 
@@ -81,15 +89,26 @@ def expiry(host, role="server"):
 @pytest.mark.parametrize("version", VERSIONS)
 def test_ca_is_rotated_under_writes(new_cluster, version):
     cluster = new_cluster("etcd", version)
+    cluster.kind.expect_users()
     hosts = start(cluster, "")
-    writer, old = cluster.start_writer(), cluster.kind.client_flags
+    client = cluster.connect_client()
+    writer = cluster.start_writer()
     assert hosts[0].check("cd; set -e\n" + documented("docs/how-to/clients.md", "## Connect a client")).endswith("OK\n")
     tls(cluster, "rotate")
     for host in hosts:
         install_ca(host)
     eventually(lambda: all(host.path(CERTIFICATE).read_text().count("BEGIN") == 2 for host in hosts))
-    new = move_client(cluster, "new")
+    client.check()
+
+    # The connected client's files are replaced in place.
+    shell(f"cp -r {cluster.dir}/app {cluster.dir}/old")
+    old = cluster.kind.client_flags.replace("/app/", "/old/")
+    new = move_client(cluster)
     assert all(answers(host, 2379, flags) for host in hosts for flags in (old, new))
+
+    change_agents_password(cluster)
+    client.check()
+
     tls(cluster, "retire")
     for host in hosts:
         if host is hosts[-1]:
@@ -101,6 +120,7 @@ def test_ca_is_rotated_under_writes(new_cluster, version):
         assert not answers(host, 2379, old)
     wait_until_secure(cluster)
     writer.verify()
+    assert COMPACTED not in client.check()
 
 
 @NIGHTLY

@@ -14,18 +14,29 @@ class Server(Kind):
     recovery = "restart"
     can_move = True
     secret = "root:s3cret: with a space"
+    # An application's user. Unlike the agent's, it is not changed by a restore.
+    client_login = "app:pa55word"
     # Before 3.6, these requests to a peer have no timeout, and the shutdown waits for them if its host has vanished.
     shutdown_bug = r"etcdserver\.get(Version|DowngradeEnabled)\("
 
     def __init__(self, cluster):
         super().__init__(cluster)
         self.scheme, self.client_flags = "http", ""
+        self.expects_users, self.has_users = False, False
         if self.secure:
             # The client is root by its CommonName. The agent's CommonName is not a user, so it needs the password.
             ca, cert, key = cluster.certificate("root")
             self.scheme, self.client_flags = "https", f"--cacert={ca} --cert={cert} --key={key}"
 
+    def expect_users(self):
+        """Gives the agents of all later hosts the password, for `Cluster.connect_client`."""
+        self.expects_users = True
+
     def provision(self, host):
+        if self.expects_users:
+            host.commands["agent"] += " --server-secret-file /etc/chronik-agent/secret"
+            # Each run of etcdctl logs in.
+            host.commands["server"] += " --bcrypt-cost 4"
         if self.secure:
             self.install_certificate(host, "/etc/etcd/server")
             self.install_certificate(host, "/etc/etcd/peer", "peer-ca")
@@ -43,8 +54,17 @@ class Server(Kind):
     def enable_users(self):
         for command in (f"user add '{self.secret}'", "auth enable"):
             self.etcdctl(self.cluster.hosts[0], f"--command-timeout=60s {command}")
-        if "--cert=" not in self.client_flags:
+        if "--cert" not in self.client_flags:
             self.client_flags += f" --user='{self.secret}'"
+        self.has_users = True
+
+    def add_client_user(self):
+        """Enables users, and adds the application's. It replaces root in a login by password."""
+        for command in (f"user add {self.client_login}", "user grant-role app root"):
+            self.etcdctl(self.cluster.hosts[0], f"--command-timeout=60s {command}")
+        if not self.has_users:
+            self.enable_users()
+        self.client_flags = self.client_flags.replace(self.secret, self.client_login)
 
     def etcdctl(self, host, arguments):
         program = shutil.which("etcdctl", path=host.env["PATH"])
