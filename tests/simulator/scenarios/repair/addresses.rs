@@ -5,7 +5,7 @@ use std::time::Duration;
 use chronik_rules::{planner::Safeguard, status::Code};
 
 use super::{
-    directed::{FOREVER, SECOND, assert_passes_only_with, check},
+    directed::{FOREVER, assert_passes_only_with, check},
     expectations::{Checked, ensure, ensure_eq},
     roles::{FOLLOWER, FOUNDERS, LEADER, OTHER_FOLLOWER, SPARE},
 };
@@ -121,8 +121,8 @@ fn cycle_of_all_voters_is_reported() {
     });
 }
 
-/// Expects that all addresses are registered without a change of the voters. Until then, no host that has stayed up for
-/// a reboot's time may promise too much, and afterwards each must state the full tolerance.
+/// Expects that all addresses are registered without a change of the voters. Until then, no host may promise too
+/// much, and afterwards each must state the full tolerance.
 fn expect_registration(run: &mut Deployment) -> Checked {
     let voters = run.voters();
     let changes = run.oracle.changes.len();
