@@ -65,6 +65,7 @@ impl Sources<'_> {
         } = self;
         let backup_link = state.backup.link.as_ref();
         let store = backup_link.map(|link| link.state().clone());
+        let is_supervised = state.turns.is_supervised(now());
 
         status::assess(&Facts {
             me: snapshot.about.id,
@@ -85,7 +86,7 @@ impl Sources<'_> {
                 .as_deref()
                 .map(|seen| local_server(seen, repair)),
             obstacle: state.launch.host().obstacle(now()),
-            is_launching: state.launch.host().is_launching(now()),
+            is_launching: state.launch.host().is_launching(is_supervised, now()),
             backups: store.as_ref().map(|state| Backups {
                 state,
                 has_snapshots: backup_link.is_some_and(|link| link.snapshots.is_some()),

@@ -51,6 +51,11 @@ impl Turns {
         self.server.borrow().describe(is_maintenance, now)
     }
 
+    /// Returns true if `exec` has recently reported that its server's process runs.
+    pub(crate) fn is_supervised(&self, now: Instant) -> bool {
+        self.server.borrow().launch(now).is_some()
+    }
+
     pub(crate) fn auto_replace_report(&self, now: Instant) -> AutoReplaceReport {
         let server = self.server.borrow();
         let launch = server.launch(now);

@@ -17,6 +17,8 @@ const REFUSAL_TTL: Duration = Duration::from_secs(3);
 const RETRY_TIME: Duration = Duration::from_secs(5);
 /// The longest time between two reports of an `exec` that is about to start the server. It has this long to stop it first.
 const NEXT_REPORT_TIME: Duration = Duration::from_secs(5);
+/// How long a process that is known to run may take to respond, before it may be hung.
+const SLOW_START_TIME: Duration = Duration::from_secs(60);
 /// The number of starts in a row that make a crash loop.
 const CRASH_LOOP_STARTS: u32 = 3;
 /// How long a server must respond for its start to count as successful.
@@ -246,7 +248,8 @@ impl HostHistory {
     }
 
     /// Returns true if `exec` is about to start the server, or has just done so. Nobody else needs to start it then.
-    pub fn is_launching(&self, now: Instant) -> bool {
+    /// `is_supervised` says that `exec` still reports a running process.
+    pub fn is_launching(&self, is_supervised: bool, now: Instant) -> bool {
         let Some((reported_at, report)) = &self.report else {
             return false;
         };
@@ -256,7 +259,12 @@ impl HostHistory {
 
         let age = now - *reported_at;
         if report.stage.is_starting() {
-            self.awaits_response && age < STAY_UP_TIME
+            let limit = if is_supervised {
+                SLOW_START_TIME
+            } else {
+                STAY_UP_TIME
+            };
+            self.awaits_response && age < limit
         } else {
             age < NEXT_REPORT_TIME
         }
@@ -453,7 +461,9 @@ mod tests {
     }
 
     fn launching(reports: &[(&Report, &[u64])], is_up: fn(u64) -> bool) -> Vec<u64> {
-        times(reports, is_up, HostHistory::is_launching)
+        times(reports, is_up, |history, now| {
+            history.is_launching(false, now)
+        })
     }
 
     fn shows(kind: ObstacleKind) -> impl Fn(&HostHistory, Instant) -> bool {
@@ -498,6 +508,13 @@ mod tests {
         let waits_then_starts = [(&waiting, &[0, 1][..]), (&start, &[2])];
         let never_responds = launching(&waits_then_starts, |_| false);
         assert_eq!(never_responds, Vec::from_iter(0..12));
+
+        let is_slow = times(
+            &waits_then_starts,
+            |_| false,
+            |history, now| history.is_launching(true, now),
+        );
+        assert_eq!(is_slow, Vec::from_iter(0..62));
 
         let is_killed = launching(&waits_then_starts, |at| at == 4);
         assert_eq!(is_killed, Vec::from_iter(0..4));

@@ -93,10 +93,9 @@ impl Deployment {
     }
 
     pub(crate) fn is_launching(&self, host: HostIndex) -> bool {
-        self.hosts[host]
-            .launcher
-            .history
-            .is_launching(self.world.now)
+        let is_supervised = false;
+        let history = &self.hosts[host].launcher.history;
+        history.is_launching(is_supervised, self.world.now)
     }
 
     fn check_for_launch(&mut self, host: HostIndex, check: Check, facts: &mut Facts) {
