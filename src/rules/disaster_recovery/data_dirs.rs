@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 pub struct DataDirs {
     /// A digest of their paths, as they are spelled.
     pub paths: Option<String>,
-    /// Releases up to 0.6.0 know only the spelling, and drop this when they write a record.
+    /// Releases up to 0.7.0 know only the spelling, and drop this when they write a record.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub resolved: Option<ResolvedDirs>,
 }

@@ -124,7 +124,7 @@ pub struct Launcher {
     pub host: Option<String>,
     /// A digest of the paths of the data and log directories.
     pub paths: String,
-    /// `None` from an `exec` up to release 0.6.0.
+    /// `None` from an `exec` up to release 0.7.0.
     pub resolved: Option<ResolvedDirs>,
     /// `None` if the stopped server has no readable data.
     pub server_id: Option<ServerId>,
