@@ -289,10 +289,11 @@ def test_leader_without_an_agent_rejoins_unless_the_restored_copy_lacks_its_writ
 
     if has_unshared_write:
         assert_data_stays(leader)
-        eventually(lambda: str(leader) in survivor.run("chronik-agent status").text.partition("Problems")[2])
+        eventually(lambda: survivor.hosts_with_problem("may have writes that the cluster lacks") >= {leader.name})
+        eventually(lambda: not survivor.hosts_with_problem("move its data directory aside"))
         marker(leader).unlink()
-    cluster.wait_for_voters([survivor, leader])
-    assert cluster.kind.read(leader) == {1}
+    eventually(lambda: cluster.kind.voters(survivor) == {survivor, leader})
+    eventually(lambda: cluster.kind.read(leader) == {1})
     assert leader.old_data()
 
 

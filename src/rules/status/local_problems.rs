@@ -343,6 +343,11 @@ fn is_wait_explained(situation: &Situation<'_>, name: &str, code: &str) -> bool 
         return true;
     }
 
+    // The usual advice, to move the data aside, would override the reason for which `exec` keeps it.
+    if code == "removed_voter" && is_start_refused(situation, name) {
+        return true;
+    }
+
     // The remaining two waits are normal while a recovered cluster grows back. Diverged data on any host, not only on
     // `name`, also explains them, and has a problem of its own.
     if !matches!(code, "removed_voter" | "admitted_not_up") {
@@ -350,6 +355,16 @@ fn is_wait_explained(situation: &Situation<'_>, name: &str, code: &str) -> bool 
     }
     let mut positions = facts.membership.active_servers().filter_map(Position::of);
     situation.regrowth_advice().is_some() || positions.any(Position::has_diverged)
+}
+
+/// Returns true if `exec` on the host `name` waits for an operator.
+fn is_start_refused(situation: &Situation<'_>, name: &str) -> bool {
+    let facts = situation.facts;
+    let mut agents = facts.membership.active_servers();
+    agents
+        .find(|agent| agent.name.as_str() == name)
+        .and_then(|agent| condition_of(facts, agent))
+        .is_some_and(|condition| condition.code == Code::StartRefused)
 }
 
 /// Returns a note if this agent's settings keep a failed voter from being replaced automatically.

@@ -200,7 +200,8 @@ impl Restorer {
 
     /// Attempts `task`, unless a failure is too recent, and records the result. Returns `Changed` on success.
     /// Otherwise, a recovery without the backup store returns `Blocked`, unless it falls back to a recovery in place.
-    /// One with the store returns `Unchanged`, and leaves it to the agent's decision to hold the server back.
+    /// So does a move that fails, which every host's status then shows. Any other task returns `Unchanged`, and leaves
+    /// it to the agent's decision to hold the server back.
     async fn attempt_task(
         &mut self,
         client: &Client,
@@ -222,6 +223,7 @@ impl Restorer {
             .as_ref()
             .is_some_and(|journal| journal.staged.is_installed);
 
+        let is_move = task == Task::MoveAside;
         let mut order = None;
         if let Task::Stage(wanted) = &task {
             if is_local && !self.can_stage() {
@@ -269,6 +271,10 @@ impl Restorer {
         if is_local {
             return TaskOutcome::Blocked(self.obstacle(is_installed));
         }
+        if is_move && let Some(failure) = &self.failure {
+            let detail = format!("the old data stays, because {}", failure.error);
+            return TaskOutcome::Blocked(ObstacleKind::Refused.because(detail));
+        }
         TaskOutcome::Unchanged
     }
 
@@ -307,6 +313,7 @@ impl Restorer {
             Task::MoveAside => {
                 let may_have_data = report.server_id.is_some() || report.is_unreadable;
                 if !may_have_data {
+                    self.failure = None;
                     return None;
                 }
                 let result = unsupervised_run::check_movable(&self.server, self.history)
