@@ -486,7 +486,8 @@ def test_restore_from_seaweedfs_with_a_corrupt_latest_backup(new_store):
 @NIGHTLY
 @pytest.mark.parametrize("kind", ["directory", "moto"])
 def test_backups_from_before_a_restore_are_deleted_as_advised(new_store, kind):
-    if kind == "moto" and not shutil.which("aws"):
+    aws = shutil.which("aws")
+    if kind == "moto" and not aws:
         pytest.skip("NOT TESTED: the AWS CLI is not installed")
     cluster, store = new_store(kind)
     (host,) = start(cluster, store, flags="--backup-interval 2s")
@@ -499,7 +500,7 @@ def test_backups_from_before_a_restore_are_deleted_as_advised(new_store, kind):
     kept = back_up(host)
     assert name(old, "json") in store.names()
 
-    host.check(note["fix"].split("`")[1])
+    host.check(note["fix"].split("`")[1].replace("aws s3 ", f"{aws} s3 "))
     assert {it.split(".")[0] for it in store.names()} == {kept["cluster_id"]}
     assert kept in backups(host)
     eventually(lambda: "old_backups_kept" not in host.problems())

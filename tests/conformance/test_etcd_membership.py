@@ -5,7 +5,7 @@ import re
 import pytest
 from cluster import documented
 from connected_client import COMPACTED
-from hosts import FIND_ETCD, REPO, eventually, time_limit
+from hosts import REPO, eventually, time_limit
 
 KEY = "--encrypt-key-file /etc/chronik-agent/key"
 SECRET = "/etc/chronik-agent/secret"
@@ -153,23 +153,20 @@ def test_spare_replaces_a_stopped_host_with_the_shipped_unit(cluster):
 
 
 @pytest.mark.nightly
-def test_spare_needs_no_command_after_a_restart_or_without_its_data(cluster):
-    cluster.agent_flags += " --voters 3"
+def test_spare_needs_no_command_at_a_new_address_or_without_its_data(new_cluster):
+    cluster = new_cluster("etcd")
+    cluster.agent_flags, cluster.restart_always = "--voters 3", True
     cluster.bootstrap()
     spare = cluster.add_spare()
 
     def wait_until_caught_up():
         eventually(lambda: spare.check("chronik-agent health --for caught-up"))
 
-    # Cut off from the leader's agent, the restarted one cannot know that its server is a member.
     wait_until_caught_up()
-    spare.kill()
-    spare.network(up=False)
-    spare.start()
-    eventually(lambda: spare.check(FIND_ETCD))
-    assert "member add" not in spare.log("server")
-    spare.network(up=True)
+    spare.change_address("10.0.0.44")
+    wait_for_members(cluster)
     wait_until_caught_up()
+    assert "must first be added" not in spare.log("server")
 
     spare.stop("server")
     spare.check("mv /var/lib/etcd/member /var/lib/etcd/member.old")
