@@ -49,9 +49,7 @@ pub use self::{
         view::{ServerFacts, Settings, View, instance_of, peers},
     },
     data_dirs::{DataDirs, ResolvedDirs},
-    evidence::{
-        Census, DataCopy, HostReport, Job, LogEnd, Peer, Question, ServerState, StoredBackup,
-    },
+    evidence::{Census, DataCopy, HostReport, Job, Peer, Question, ServerState, StoredBackup},
     local::{Hold, Staged, Task},
     ownership::StoreHead,
     record::{
@@ -61,3 +59,4 @@ pub use self::{
     request::{Plan, Request, Wanted},
     without_store::direct_launcher,
 };
+pub use crate::launch::LogEnd;

@@ -15,6 +15,7 @@
 mod answer;
 mod host_history;
 mod lineage;
+mod log_end;
 #[cfg(test)]
 mod model_check;
 mod obstacle;
@@ -28,6 +29,7 @@ pub mod without_agent;
 pub use answer::{Answer, Reply};
 pub use host_history::{Disk, HostFacts, HostHistory, LaunchStage, Report};
 pub use lineage::EtcdClusterId;
+pub use log_end::LogEnd;
 pub use obstacle::{Obstacle, ObstacleKind};
 
 /// What one round has found. A field is `None` until its [`Check`] has been made.

@@ -34,7 +34,7 @@ pub use self::{
     advice::{Advice, LastResort, Platform, Task, list},
     agent_voters::concerns_only_servers,
     condition::Condition,
-    facts::{Backups, Facts, Leadership, LocalServer, Probe, ProbedMember, Settings},
+    facts::{Backups, Facts, Launcher, Leadership, LocalServer, Probe, ProbedMember, Settings},
     problem::Problem,
     reason_advice::ReasonContext,
     voters::{Progress, ServerStatus, VoterState},

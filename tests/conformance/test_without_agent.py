@@ -276,6 +276,7 @@ def test_leader_without_an_agent_rejoins_unless_the_restored_copy_lacks_its_writ
     eventually(lambda: 1 in cluster.kind.read(survivor))
 
     leader.drop(f"ip saddr {survivor.ip}")
+    leader.drop(f"ip daddr {survivor.ip}", hook="output")
     if has_unshared_write:
         cluster.kind.write(leader, 2)
     dead.kill()
@@ -293,7 +294,7 @@ def test_leader_without_an_agent_rejoins_unless_the_restored_copy_lacks_its_writ
         eventually(lambda: not survivor.hosts_with_problem("move its data directory aside"))
         marker(leader).unlink()
     eventually(lambda: cluster.kind.voters(survivor) == {survivor, leader})
-    eventually(lambda: cluster.kind.read(leader) == {1})
+    assert eventually(lambda: cluster.kind.read(leader)) == {1}
     assert leader.old_data()
 
 

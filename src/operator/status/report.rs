@@ -85,8 +85,10 @@ impl Sources<'_> {
                 .server
                 .as_deref()
                 .map(|seen| local_server(seen, repair)),
-            obstacle: state.launch.host().obstacle(now()),
-            is_launching: state.launch.host().is_launching(is_supervised, now()),
+            launcher: status::Launcher {
+                obstacle: state.launch.host().obstacle(now()),
+                is_launching: state.launch.host().is_launching(is_supervised, now()),
+            },
             backups: store.as_ref().map(|state| Backups {
                 state,
                 has_snapshots: backup_link.is_some_and(|link| link.snapshots.is_some()),

@@ -7,10 +7,10 @@
 use chronik_core::{bootstrap::ClusterId, node::NodeId};
 
 use super::{
-    evidence::{DataCopy, Evidence, LogEnd, Peer, ServerState, StoredBackup},
+    evidence::{DataCopy, Evidence, Peer, ServerState, StoredBackup},
     record::{ClusterRecord, Encoding, KnownCopy, Order, Restoration},
 };
-use crate::launch::unshared_writes::LogPosition;
+use crate::launch::{LogEnd, unshared_writes::LogPosition};
 
 /// The committed index of a copy, and the end of its log.
 pub(super) type Position = (Option<u64>, Option<LogEnd>);

@@ -30,7 +30,10 @@ impl DataDirs {
         }
 
         let is_spelled_alike = self.paths == recorded.paths;
-        let (Some(now), Some(before)) = (&self.resolved, &recorded.resolved) else {
+        let Some(now) = &self.resolved else {
+            return is_spelled_alike;
+        };
+        let Some(before) = &recorded.resolved else {
             return is_spelled_alike;
         };
 

@@ -6,14 +6,13 @@ use std::{
 };
 
 use chronik_core::{bootstrap::ClusterId, node::NodeId};
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
     data_dirs::DataDirs,
     record::{ClusterRecord, Deployment, Encoding, RecordedMember, Restoration},
 };
-use crate::survivors::UnmanagedMajority;
+use crate::{launch::LogEnd, survivors::UnmanagedMajority};
 
 /// The time in which a host normally reads a record and stops its server.
 const NORMAL_WAIT: Duration = Duration::from_secs(20);
@@ -115,18 +114,6 @@ pub struct DataCopy {
     pub branch: Option<u64>,
 }
 
-/// The last entry of a stopped server's Raft log. It may be committed without that server knowing.
-#[derive(
-    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
-)]
-#[non_exhaustive]
-pub struct LogEnd {
-    /// The term of the leader that wrote the entry.
-    pub term: u64,
-    /// The entry's position in the log.
-    pub index: u64,
-}
-
 /// A live agent that may have a server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Peer {
@@ -190,12 +177,6 @@ pub(super) struct Evidence {
     pub(super) backups: Vec<StoredBackup>,
     pub(super) census: Census,
     pub(super) unix_ms: u64,
-}
-
-impl LogEnd {
-    pub fn new(term: u64, index: u64) -> Self {
-        Self { term, index }
-    }
 }
 
 impl HostReport {

@@ -10,7 +10,7 @@ mod model_check;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::disaster_recovery::LogEnd;
+use super::log_end::LogEnd;
 
 /// How far a copy of a Raft log has got.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]

@@ -180,7 +180,7 @@ pub(super) fn own_condition(facts: &Facts<'_>) -> Option<Condition> {
 
 /// Returns what keeps `exec` from running the server.
 fn launch_obstacle(facts: &Facts<'_>) -> Option<Condition> {
-    let obstacle = facts.obstacle.as_ref()?;
+    let obstacle = facts.launcher.obstacle.as_ref()?;
     let code = match obstacle.kind {
         ObstacleKind::VolumeMissing => Code::VolumeMissing,
         ObstacleKind::DiskFull => Code::DiskFull,
@@ -221,7 +221,8 @@ fn starting_server(facts: &Facts<'_>) -> Option<Condition> {
     let may_start = facts.bootstrap.decision.reasons().is_empty();
     // Without a driver, nothing shows when the start is over.
     let is_polled = facts.server.is_some();
-    let is_starting = facts.is_launching && may_start && is_polled && facts.is_established();
+    let is_starting =
+        facts.launcher.is_launching && may_start && is_polled && facts.is_established();
 
     is_starting.then(|| Condition::new(Code::ServerStarting, "`exec` is starting the server"))
 }

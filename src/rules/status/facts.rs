@@ -43,15 +43,21 @@ pub struct Facts<'a> {
     pub data_lost: BTreeSet<NodeId>,
     /// `None` without a driver.
     pub server: Option<LocalServer>,
-    pub obstacle: Option<Obstacle>,
-    /// True if `exec` is about to start the local server, or has just done so.
-    pub is_launching: bool,
+    pub launcher: Launcher,
     pub backups: Option<Backups<'a>>,
     /// The seeds, as long as this agent has reached no other agent.
     pub silent_seeds: Vec<SocketAddr>,
     pub settings: Settings,
     /// The problems that depend on no other fact, such as a failing provider.
     pub standalone: Vec<Problem>,
+}
+
+/// What `exec` has reported.
+#[derive(Debug)]
+pub struct Launcher {
+    pub obstacle: Option<Obstacle>,
+    /// True if it is about to start the local server, or has just done so.
+    pub is_launching: bool,
 }
 
 /// The signs of a working leader that need no current verdict.

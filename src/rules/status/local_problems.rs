@@ -306,7 +306,7 @@ fn are_errors_unexpected(situation: &Situation<'_>, server: &LocalServer) -> boo
         // Silence is expected while bootstrap holds the server back, while the cluster forms, and while `exec` reports
         // an `obstacle` to the start, which is shown by itself.
         Probe::Down | Probe::Slow | Probe::Hung | Probe::Stalled => {
-            may_start && !is_forming && facts.obstacle.is_none()
+            may_start && !is_forming && facts.launcher.obstacle.is_none()
         }
     }
 }

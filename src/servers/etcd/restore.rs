@@ -52,9 +52,14 @@ pub(super) fn stored_position(dirs: &ServerDataDirs) -> io::Result<StoredPositio
     // A database from the leader need not continue the log.
     let is_own_database = database.ends_with(DATABASE);
     let log_end = if is_own_database { tail.end() } else { None };
+    let term = if is_own_database {
+        tail.committed_term()
+    } else {
+        None
+    };
     Ok(StoredPosition {
         index: Some(tail.committed_index()),
-        term: tail.committed_term().filter(|_| is_own_database),
+        term,
         log_end,
     })
 }

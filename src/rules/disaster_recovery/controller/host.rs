@@ -169,7 +169,11 @@ impl Host {
         let is_launcher_waiting = self
             .launcher(view.now)
             .is_some_and(|launcher| !launcher.is_running);
-        let source_of_paths = last_report.filter(|_| data.is_some() || is_launcher_waiting);
+        let source_of_paths = if data.is_some() || is_launcher_waiting {
+            last_report
+        } else {
+            None
+        };
         let dirs = DataDirs {
             paths: source_of_paths.map(|launcher| launcher.paths.clone()),
             resolved: source_of_paths.and_then(|launcher| launcher.resolved.clone()),

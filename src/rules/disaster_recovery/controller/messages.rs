@@ -13,13 +13,13 @@ use serde::{Deserialize, Serialize};
 use crate::{
     disaster_recovery::{
         data_dirs::ResolvedDirs,
-        evidence::{Census, HostReport, LogEnd, StoredBackup},
+        evidence::{Census, HostReport, StoredBackup},
         local::{Hold, Staged, Task},
         ownership::StoreHead,
         record::{ClusterRecord, Encoding, RecordedMember},
         request::{Plan, Request},
     },
-    launch::{EtcdClusterId, unshared_writes::ClusterHistory},
+    launch::{EtcdClusterId, LogEnd, unshared_writes::ClusterHistory},
 };
 
 /// Work for the caller. Actions run concurrently. If an action "ends with" an event, the caller must pass that event to

@@ -2,7 +2,7 @@
 //! agent, and in any state the cluster may be recovered from another, with or without a backup store.
 
 use super::{ClusterHistory, LogPosition, ServerState, StoredLog, UnsupervisedRun};
-use crate::{disaster_recovery::LogEnd, state_search::StateSearch};
+use crate::{launch::LogEnd, state_search::StateSearch};
 
 /// The server that loses its agent.
 const LOCAL: usize = 0;

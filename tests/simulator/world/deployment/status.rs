@@ -73,12 +73,14 @@ impl Deployment {
                 .map(|peer| self.node_id(peer))
                 .collect(),
             server: has_server.then(|| self.local_server(host)),
-            obstacle: if has_server {
-                self.reported_obstacle(host)
-            } else {
-                None
+            launcher: status::Launcher {
+                obstacle: if has_server {
+                    self.reported_obstacle(host)
+                } else {
+                    None
+                },
+                is_launching: has_server && self.is_launching(host),
             },
-            is_launching: has_server && self.is_launching(host),
             backups: controller.map(|it| Backups {
                 state: it.state(),
                 has_snapshots: true,
