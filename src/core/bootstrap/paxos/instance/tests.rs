@@ -256,7 +256,8 @@ fn directive_gets_next_sequence_number_and_causal_history_if_it_is_about_cluster
     };
     assert_eq!(first.seen, BTreeSet::from([peer_directive_id]));
     assert_eq!(about_node.seen, BTreeSet::new());
-    assert_eq!(last.seen, BTreeSet::from([peer_directive_id, first.id()]));
+    // `first` already overrules the peer's directive.
+    assert_eq!(last.seen, BTreeSet::from([first.id()]));
 }
 
 /// Peers can hold a newer report than the node itself if its state was restored from a backup or its last write was
