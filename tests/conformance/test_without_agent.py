@@ -264,6 +264,26 @@ def test_voter_that_started_alone_without_a_majority_rejoins(new_cluster, versio
 
 
 @NIGHTLY
+def test_voter_keeps_the_writes_that_directly_follow_its_agents_crash(new_cluster):
+    cluster = new_cluster("etcd")
+    start(cluster)
+    voter, survivor, peer = cluster.leader_first()
+    voter.kill("agent")
+    survivor.kill()
+    cluster.kind.write(voter, 7)
+    eventually(lambda: marker(voter).exists(), timeout=15)
+    voter.kill()
+    peer.kill()
+
+    survivor.start()
+    survivor.request_recovery()
+    cluster.wait_for_voters([survivor])
+    voter.start()
+
+    assert_data_stays(voter)
+
+
+@NIGHTLY
 @pytest.mark.parametrize("has_unshared_write", [False, True])
 def test_leader_without_an_agent_rejoins_unless_the_restored_copy_lacks_its_write(new_cluster, has_unshared_write):
     cluster = new_cluster("etcd")

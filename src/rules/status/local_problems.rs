@@ -247,7 +247,11 @@ fn advice_for_reason(
         reason,
         Reason::RemovedVoter { .. } | Reason::ServerHoldsData | Reason::ClaimUnconfirmed { .. }
     );
-    if passes_in_regrowth && let Some(wait) = situation.regrowth_advice() {
+    let needs_operator = is_start_refused(situation, &situation.own_name);
+    if passes_in_regrowth
+        && !needs_operator
+        && let Some(wait) = situation.regrowth_advice()
+    {
         return Some(wait);
     }
 

@@ -64,8 +64,8 @@ pub(crate) fn write(dir: &Path, run: UnsupervisedRun) -> io::Result<()> {
 /// Says why marked data stays in place, and how to give it up.
 pub(crate) fn refusal(dir: &Path) -> io::Error {
     io::Error::other(format!(
-        "the server has run without its agent, as after `eject`, and may have writes that the \
-         cluster lacks; to give those up, delete {}",
+        "the server has run without its agent, and may have writes that the cluster lacks; to \
+         keep those, see \"Split brain\" in runbook.md; to give them up, delete {}",
         path(dir).display()
     ))
 }

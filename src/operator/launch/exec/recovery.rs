@@ -193,6 +193,14 @@ impl Restorer {
             return Ok(TaskOutcome::Unchanged);
         };
 
+        // This is an obstacle, which every host's status shows. It is no failure, because the data can still be restored.
+        if task == Task::MoveAside
+            && let Err(why) = unsupervised_run::check_movable(&self.server, self.history)
+        {
+            let detail = format!("the old data stays, because {why}");
+            return Ok(TaskOutcome::Blocked(ObstacleKind::Refused.because(detail)));
+        }
+
         Ok(self
             .attempt_task(client, task, journal, report, waiting)
             .await)
@@ -200,8 +208,7 @@ impl Restorer {
 
     /// Attempts `task`, unless a failure is too recent, and records the result. Returns `Changed` on success.
     /// Otherwise, a recovery without the backup store returns `Blocked`, unless it falls back to a recovery in place.
-    /// So does a move that fails, which every host's status then shows. Any other task returns `Unchanged`, and leaves
-    /// it to the agent's decision to hold the server back.
+    /// One with the store returns `Unchanged`, and leaves it to the agent's decision to hold the server back.
     async fn attempt_task(
         &mut self,
         client: &Client,
@@ -223,7 +230,6 @@ impl Restorer {
             .as_ref()
             .is_some_and(|journal| journal.staged.is_installed);
 
-        let is_move = task == Task::MoveAside;
         let mut order = None;
         if let Task::Stage(wanted) = &task {
             if is_local && !self.can_stage() {
@@ -271,10 +277,6 @@ impl Restorer {
         if is_local {
             return TaskOutcome::Blocked(self.obstacle(is_installed));
         }
-        if is_move && let Some(failure) = &self.failure {
-            let detail = format!("the old data stays, because {}", failure.error);
-            return TaskOutcome::Blocked(ObstacleKind::Refused.because(detail));
-        }
         TaskOutcome::Unchanged
     }
 
@@ -313,11 +315,9 @@ impl Restorer {
             Task::MoveAside => {
                 let may_have_data = report.server_id.is_some() || report.is_unreadable;
                 if !may_have_data {
-                    self.failure = None;
                     return None;
                 }
-                let result = unsupervised_run::check_movable(&self.server, self.history)
-                    .and_then(|()| self.move_aside(&report));
+                let result = self.move_aside(&report);
                 Some(result.map(|moved| format!("a recovery has replaced the cluster{moved}")))
             }
             // The server is not running.

@@ -11,21 +11,21 @@ use std::{
     time::Duration,
 };
 
-use chronik_rules::launch::{
-    successors::AGENT_GRACE,
-    unshared_writes::{ClusterHistory, LogPosition, UnsupervisedRun},
-};
+use chronik_rules::launch::unshared_writes::{ClusterHistory, LogPosition, UnsupervisedRun};
 use tokio::{
     sync::watch,
     task::spawn_blocking,
     time::{sleep, timeout},
 };
 
-use super::local_server::LocalServer;
+use super::{local_server::LocalServer, resume_record::ResumeRecord};
 use crate::servers::launch::agentless_marker::{self, Marker};
 
 /// How long a hung disk may delay a start or a stop of the server.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time in which a host that shuts down may stop its server after its agent. The agent itself needs as long to notice
+/// that a voter is out of contact.
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Records that the server is about to start without its agent. A failure only warns, because the cluster may need it.
@@ -44,7 +44,7 @@ pub(super) async fn record_start(server: &Arc<LocalServer>) {
     .await;
 }
 
-/// Begins a run whenever the agent of the running server has been silent for [`AGENT_GRACE`].
+/// Begins a run whenever the agent of the running server falls silent.
 pub(super) async fn watch(
     server: Arc<LocalServer>,
     mut is_silent: watch::Receiver<bool>,
@@ -60,13 +60,15 @@ pub(super) async fn watch(
     std::future::pending().await
 }
 
-/// Writes the record after the grace period, and again if it is missing. The writes of that period count too, so the
-/// position is read first.
+/// Writes the record, and does so again whenever it is missing. Never returns.
 async fn record_absence(server: &Arc<LocalServer>) {
+    // The writes of the grace period count too, so the position is read first.
     let reader = server.clone();
-    let reading = spawn_blocking(move || position(&reader));
-    sleep(AGENT_GRACE).await;
-    let run = UnsupervisedRun::begin(reading.await.ok().flatten());
+    let reading = spawn_blocking(move || begin_if_voter(&reader));
+    sleep(SHUTDOWN_GRACE).await;
+    let Ok(Some(run)) = reading.await else {
+        return std::future::pending().await;
+    };
 
     loop {
         write(server, move |server| {
@@ -78,6 +80,12 @@ async fn record_absence(server: &Arc<LocalServer>) {
         .await;
         sleep(RETRY_INTERVAL).await;
     }
+}
+
+/// Only a voter has a resume record. A spare acknowledges no write, and no confirmation would ever end its run.
+fn begin_if_voter(server: &LocalServer) -> Option<UnsupervisedRun> {
+    ResumeRecord::read(&server.dirs.dir)?;
+    Some(UnsupervisedRun::begin(position(server)))
 }
 
 /// Records that the server has shut down on request.
