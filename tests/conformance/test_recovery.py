@@ -245,12 +245,16 @@ def test_empty_directory_is_proof_under_any_spelling_but_not_behind_a_changed_li
     respelled.edit("server", "/var/lib/etcd", "/var/lib/etcd/")
     for host in hosts[1:]:
         host.start()
-    wait_until_blocked(survivor, f"{linked} lacks the data, but may have it in another directory")
+    is_elsewhere = f"{linked} lacks the data, but may have it in another directory"
+    wait_until_blocked(survivor, is_elsewhere)
 
     linked.kill("server")
     linked.check("ln -sfn unmounted/etcd /var/lib/etcd")
+    waits = linked.log("server").count("is lost or in another directory")
     linked.start()
-    wait_until_blocked(survivor, f"no `exec` on {linked} reports its data")
+    eventually(lambda: linked.log("server").count("is lost or in another directory") > waits)
+    consistently(lambda: record(survivor)["order"] is None and not survivor.old_data(), 10)
+    wait_until_blocked(survivor, is_elsewhere)
 
     linked.kill("server")
     linked.check("rm -r /var/lib/real/member")
