@@ -75,6 +75,7 @@ class Server(Kind):
     def members(self, host):
         """Returns the members by IP address, according to the plain-text peer port of `host`."""
         members = json.loads(host.check("curl -sSf -m 5 http://127.0.0.1:2380/members"))
+        assert members is not None, f"the etcd on {host} is still replaying its log"
         return {urlsplit(member["peerURLs"][0]).hostname: member for member in members}
 
     def voters(self, host):
