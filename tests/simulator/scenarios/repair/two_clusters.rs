@@ -283,7 +283,7 @@ fn force_does_not_override_a_majority_behind_a_password() {
     }
 }
 
-/// The opposite mistake: the member ids at the lost majority's client ports are a stranger's, or the survivor's own.
+/// The opposite mistake: the member ids at the lost majority's client ports are another cluster's, or the survivor's own.
 #[test]
 fn force_overrides_other_servers_behind_a_password() {
     for neighbour in [Neighbour::Etcd, Neighbour::ProxyTo(SURVIVOR)] {
