@@ -49,12 +49,17 @@ fn hosts_named_by_advice(line: &str) -> Vec<&str> {
             "run `systemctl start chronik-agent` on ",
             ", and start the server there",
         ),
+        (
+            "check the network and the firewall between this host and ",
+            "; if an agent there is stopped",
+        ),
         ("restore this host's network connection to ", " event="),
     ];
     let named = remedies
         .iter()
         .find_map(|(before, after)| Some(line.split_once(before)?.1.split_once(after)?.0));
-    named.unwrap().split(", ").collect()
+    let named = named.unwrap_or_else(|| panic!("the advice names no host: {line}"));
+    named.split(", ").collect()
 }
 
 /// Waits until a file has a complete line, and returns that line.
