@@ -655,7 +655,7 @@ impl Restorer {
     ) -> io::Result<String> {
         self.check_movable(report.is_running)?;
         // A backup may take the place of data that an earlier recovery has left behind.
-        if restoration.backup.is_some() && !report.is_running {
+        if restoration.backup.is_some() {
             unsupervised_run::check_movable(&self.server, self.history)?;
         }
 
