@@ -1,6 +1,7 @@
 //! Implements `exec`, which waits for the bootstrap decision, renders the server's command from it, and replaces the
 //! process with that command. A server that the agent must be able to stop runs as a child instead.
 
+mod bounded_write;
 mod copied_data;
 mod decision;
 mod disk_report;

@@ -1,20 +1,12 @@
 //! Looks for a newer cluster while the server runs, as [`Lookout`] directs.
 
-use std::{
-    collections::BTreeSet,
-    io::{self, Write as _},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use chronik_rules::launch::successors::Lookout;
-use tokio::{
-    sync::watch,
-    task::spawn_blocking,
-    time::{sleep, timeout},
-};
+use tokio::{sync::watch, task::spawn_blocking, time::sleep};
 
 use super::{
+    bounded_write,
     local_server::LocalServer,
     voter_check::{self, OtherVoter},
 };
@@ -88,17 +80,8 @@ async fn check_voters(
     // This also deletes the resume record.
     let dir = server.dirs.dir.clone();
     let cluster = me.group.clone();
-    write(move || voter_check::remember(&dir, &cluster, &answers, &BTreeSet::new()).map(drop))
-        .await;
+    let remember =
+        move || voter_check::remember(&dir, &cluster, &answers, &BTreeSet::new()).map(drop);
+    bounded_write::record("what the other voters show", WRITE_TIMEOUT, remember).await;
     Some(successor)
-}
-
-async fn write(change: impl FnOnce() -> io::Result<()> + Send + 'static) {
-    if let Ok(Ok(Err(error))) = timeout(WRITE_TIMEOUT, spawn_blocking(change)).await {
-        writeln!(
-            io::stderr(),
-            "chronik-agent: warning: cannot record what the other voters show: {error}"
-        )
-        .ok();
-    }
 }

@@ -3,22 +3,12 @@
 //! The record is the content of the marker that `eject` leaves empty. Any other content, such as the line that releases
 //! 0.6.0 and 0.7.0 write, keeps the data in place whatever its log shows. Those releases treat the record in the same way.
 
-use std::{
-    convert::Infallible,
-    fs,
-    io::{self, Write as _},
-    sync::Arc,
-    time::Duration,
-};
+use std::{convert::Infallible, fs, io, sync::Arc, time::Duration};
 
 use chronik_rules::launch::unshared_writes::{ClusterHistory, LogPosition, UnsupervisedRun};
-use tokio::{
-    sync::watch,
-    task::spawn_blocking,
-    time::{sleep, timeout},
-};
+use tokio::{sync::watch, task::spawn_blocking, time::sleep};
 
-use super::{local_server::LocalServer, resume_record::ResumeRecord};
+use super::{bounded_write, local_server::LocalServer, resume_record::ResumeRecord};
 use crate::servers::launch::agentless_marker::{self, Marker};
 
 /// How long a hung disk may delay a start or a stop of the server.
@@ -61,6 +51,8 @@ pub(super) async fn watch(
 }
 
 /// Writes the record, and does so again whenever it is missing. Never returns.
+///
+/// The position is read only once, because a later one could include writes that the agent knows nothing of.
 async fn record_absence(server: &Arc<LocalServer>) {
     // The writes of the grace period count too, so the position is read first.
     let reader = server.clone();
@@ -137,12 +129,6 @@ async fn write(
     }
 
     let server = server.clone();
-    let writing = spawn_blocking(move || change(&server));
-    if let Ok(Ok(Err(error))) = timeout(WRITE_TIMEOUT, writing).await {
-        writeln!(
-            io::stderr(),
-            "chronik-agent: warning: cannot record that the server runs without its agent: {error}"
-        )
-        .ok();
-    }
+    let what = "that the server runs without its agent";
+    bounded_write::record(what, WRITE_TIMEOUT, move || change(&server)).await;
 }
