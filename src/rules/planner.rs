@@ -650,7 +650,12 @@ impl Planner {
     /// agent reports the cluster's health or takes over from the leader's agent.
     fn apply_evidence(&mut self, inputs: &Inputs<'_>, evidence: &Evidence) {
         let server = inputs.server;
-        self.progress.observe(inputs, evidence);
+        if self.disabled == Some(Safeguard::CommittingLeader) {
+            self.progress.observe(inputs, evidence);
+        } else {
+            let with_leader = evidence.with_committing_leader(server);
+            self.progress.observe(inputs, &with_leader);
+        }
         self.defragmenting.observe(inputs, &self.progress);
         if self.disabled != Some(Safeguard::CompatibleVersion) {
             self.versions.observe(inputs, evidence);
@@ -974,6 +979,7 @@ impl Planner {
             | Safeguard::CompatibleVersion
             | Safeguard::DataOfIncompatibleServer
             | Safeguard::Takeover
+            | Safeguard::CommittingLeader
             | Safeguard::TurnTolerance
             | Safeguard::StoppedRollout
             | Safeguard::DefragTurn

@@ -1,6 +1,7 @@
 //! The planner's inputs: the desired state, the local server's view, and the results of the checks.
 
 use std::{
+    borrow::Cow,
     collections::{BTreeMap, BTreeSet},
     time::{Duration, Instant},
 };
@@ -192,6 +193,23 @@ pub struct Evidence {
     pub reports: BTreeMap<NodeId, AgentStatusReport>,
 }
 
+impl Evidence {
+    /// Counts a committed write as the leader's answer, if its probe was inconclusive. Peer ports that reject the
+    /// agents' certificate have that effect, and a leader without an agent has no other way to show that it runs.
+    pub(super) fn with_committing_leader(&self, server: &ServerView) -> Cow<'_, Self> {
+        let Some(leader) = &server.leader else {
+            return Cow::Borrowed(self);
+        };
+        if self.writes != WriteCheck::Committed || !self.unknown.contains_key(leader) {
+            return Cow::Borrowed(self);
+        }
+
+        let mut evidence = self.clone();
+        evidence.answering.insert(leader.clone());
+        Cow::Owned(evidence)
+    }
+}
+
 /// An operator's request for a membership change.
 #[derive(Debug, Clone)]
 pub struct Request {
@@ -226,6 +244,8 @@ pub enum Safeguard {
     Deadline,
     /// Another agent takes over from the leader's.
     Takeover,
+    /// A leader that commits writes is running, although its probe is inconclusive.
+    CommittingLeader,
     /// A maintenance turn is granted only if the cluster can do without the host.
     TurnTolerance,
     /// A host is not replaced during its turn, and the changes count on its absence.

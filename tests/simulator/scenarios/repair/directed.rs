@@ -475,6 +475,17 @@ fn repair_continues_without_the_leaders_agent() {
     }
 }
 
+#[test]
+fn repair_continues_beside_a_leader_that_has_no_agent_and_rejects_probes() {
+    assert_passes_only_with(Safeguard::CommittingLeader, &Setup::etcd(3, 1), |run| {
+        run.inject_all(FaultKind::ProbesRejected, FOUNDERS, FOREVER);
+        run.inject(FaultKind::AgentCrash, LEADER, FOREVER);
+        run.inject(FaultKind::HostLoss, FOLLOWER, FOREVER);
+
+        run.expect_voters(&[LEADER, OTHER_FOLLOWER, SPARE], 45 * SECOND)
+    });
+}
+
 /// Only three voters and a spare run a server. The spare must have a lost follower's vote within 25 s.
 #[test]
 fn dead_voter_is_replaced_among_70_agents() {

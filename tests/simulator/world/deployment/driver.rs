@@ -243,7 +243,12 @@ impl Deployment {
             } else if !self.can_probe(host, seat.host) {
                 took = PROBE_TIMEOUT;
             } else if self.raft.runs(*id, seat.host) {
-                evidence.answering.insert(server_id(*id));
+                if seat.host != host && self.suffers(seat.host, &[FaultKind::ProbesRejected]) {
+                    let error = "the certificate is rejected".to_owned();
+                    evidence.unknown.insert(server_id(*id), error);
+                } else {
+                    evidence.answering.insert(server_id(*id));
+                }
             }
             if asks_leader
                 && self.raft.leader == Some(host)

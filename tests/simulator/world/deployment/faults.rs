@@ -93,6 +93,8 @@ pub(crate) enum FaultKind {
     PeerPortBlocked,
     /// The server replicates, but other hosts cannot probe it.
     ProbesBlocked,
+    /// The server replicates, but rejects the certificate with which other hosts probe it.
+    ProbesRejected,
     GossipBlocked,
     /// A third of the agent's packets are lost.
     PacketLoss,
