@@ -171,7 +171,7 @@ pub(crate) fn describe_recovery(recovery: &Recovered) -> String {
     let time = format_time(recovery.unix_ms);
     let source = describe_source(recovery.backup.as_ref(), &recovery.host, recovery.index);
     let undo = match &recovery.undo_backup {
-        Some(id) => format!("; the backup {id} has the replaced data"),
+        Some(id) => format!("; the replaced data was saved as the backup {id}"),
         None => String::new(),
     };
     format!("{how} at {time}, from {source}{undo}")

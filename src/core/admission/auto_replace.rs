@@ -108,7 +108,7 @@ pub(super) fn evaluate(
 /// Returns the wait reason for an empty host while only the timeout delays the takeover of the voter `name`.
 pub(super) fn countdown(policy: &PolicyEvaluator<'_>, name: &str) -> Option<Hold> {
     is_requested(policy).then(|| Hold::TakeoverNotReady {
-        problem: format!("{name} is about to be replaced"),
+        problem: format!("{name} will be replaced when its timeout or its maintenance turn ends"),
         remedy: "wait; --auto-replace needs no command".to_owned(),
     })
 }

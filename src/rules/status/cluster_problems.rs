@@ -234,8 +234,17 @@ fn harmless_advice(
     if let Some(voter) = situation.voters.iter().find(|voter| voter.has_other_key) {
         advice.push(Task::ShareKey.on(&voter.name));
     }
-    let existing = situation.unseen_but_existing();
-    if situation.facts.quorum.stale || (situation.may_be_cut_off() && !existing.is_empty()) {
+
+    // A reinstalled host is already back, and only its data is missing.
+    let is_reinstalled = |name: &String| {
+        let mut voters = situation.voters.iter();
+        voters.any(|voter| voter.name == *name && situation.has_new_agent(voter))
+    };
+    let (reinstalled, absent): (Vec<String>, Vec<String>) = situation
+        .unseen_but_existing()
+        .into_iter()
+        .partition(is_reinstalled);
+    if situation.facts.quorum.stale || (situation.may_be_cut_off() && !absent.is_empty()) {
         advice.push(Advice::CheckOwnNetwork);
     }
 
@@ -258,8 +267,11 @@ fn harmless_advice(
 
     // This is advice only if too many voters have changed their addresses, and all of them are intact.
     advice.extend(situation.readdressing());
-    if outage.shortfall > 0 && !existing.is_empty() {
-        advice.push(Advice::BringBack(outage.shortfall, existing));
+    if outage.shortfall > 0 && !absent.is_empty() {
+        advice.push(Advice::BringBack(outage.shortfall, absent));
+    }
+    if outage.shortfall > 0 && !reinstalled.is_empty() {
+        advice.push(Advice::On(Task::FindData, reinstalled));
     }
     advice.extend(agent_voters::renewal_advice(situation).map(Advice::Text));
     advice

@@ -108,6 +108,21 @@ impl<'a> Situation<'a> {
         names
     }
 
+    /// Returns true if another live agent has the voter's name and endpoints, as after a reinstallation.
+    pub(super) fn has_new_agent(&self, voter: &VoterState) -> bool {
+        if self.has_only_agents {
+            return false;
+        }
+
+        self.facts.membership.active_servers().any(|agent| {
+            let has_same_endpoint = agent
+                .endpoints
+                .iter()
+                .any(|(name, address)| voter.endpoints.get(name) == Some(address));
+            Some(agent.id) != voter.id && agent.name.as_str() == voter.name && has_same_endpoint
+        })
+    }
+
     /// Returns true if the unseen voters may have a quorum of their own.
     pub(super) fn may_be_cut_off(&self) -> bool {
         !self.voters.is_empty() && self.unseen().len() >= self.facts.quorum.required

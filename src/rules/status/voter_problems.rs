@@ -377,7 +377,7 @@ fn unresponsive_voter(situation: &Situation<'_>, voter: &VoterState, code: Code)
             Some(Departure::Unlisted) | None => {}
         }
 
-        if !situation.has_only_agents && has_new_agent(situation, voter) {
+        if situation.has_new_agent(voter) {
             let message = format!(
                 "voter {name} is unavailable: its host is back with a new agent, which has not found its data"
             );
@@ -436,17 +436,6 @@ fn unresponsive_voter(situation: &Situation<'_>, voter: &VoterState, code: Code)
 
     let message = format!("the server of {name} does not respond, but its agent is alive");
     Problem::new(code, Some(name), message).with([Task::StartServer.on(name)])
-}
-
-/// Returns true if another live agent has the voter's name and endpoints, as after a reinstallation.
-fn has_new_agent(situation: &Situation<'_>, voter: &VoterState) -> bool {
-    situation.facts.membership.active_servers().any(|agent| {
-        let has_same_endpoint = agent
-            .endpoints
-            .iter()
-            .any(|(name, address)| voter.endpoints.get(name) == Some(address));
-        Some(agent.id) != voter.id && agent.name.as_str() == voter.name && has_same_endpoint
-    })
 }
 
 /// Returns what to do if the voter cannot be brought back. Returns `None` if the agents replace it themselves, if the

@@ -548,6 +548,10 @@ fn cases_with_one_cause() -> Vec<(&'static str, Case)> {
         ("gossip port blocked", behind_firewall),
         ("host reinstalled", new().reinstalled()),
         (
+            "one host reinstalled, one failed",
+            new().reinstalled().failed(&[2]),
+        ),
+        (
             "observer, two hosts failed",
             new().failed(&[2, 3]).observed(),
         ),
