@@ -100,7 +100,10 @@ fn violation(mutant: Option<Mutant>) -> Option<(&'static str, Vec<&'static str>)
 
 impl Cluster {
     fn check_recovery(&self, has_store: bool, mutant: Option<Mutant>) -> Result<(), &'static str> {
-        let Some(run) = self.run.filter(|_| self.is_local_down) else {
+        if !self.is_local_down {
+            return Ok(());
+        }
+        let Some(run) = self.run else {
             return Ok(());
         };
         let is_kept = self.decide(run, has_store, mutant);

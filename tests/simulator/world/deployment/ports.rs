@@ -77,7 +77,12 @@ impl Deployment {
             return self.reply(host, peer);
         }
 
-        let shown = match self.hosts[peer].neighbour.filter(|_| self.is_vacant(peer)) {
+        let neighbour = if self.is_vacant(peer) {
+            self.hosts[peer].neighbour
+        } else {
+            None
+        };
+        let shown = match neighbour {
             Some(Neighbour::Program) => return Reply::Open,
             Some(Neighbour::Etcd | Neighbour::Namesake | Neighbour::RotatedNamesake) => {
                 Some((STRANGE_MEMBER.to_owned(), Vec::new()))
