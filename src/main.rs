@@ -48,20 +48,23 @@ fn main() -> ExitCode {
 
     // For `backup`, and `--check` of the system's configuration, this may replace the process with one that has the
     // store's credentials from the systemd unit's environment file.
-    if let Err(error) = invocation.load_unit_environment() {
-        warn(&format_args!(
-            "cannot use the credentials of the agent's unit: {error}"
-        ));
+    if let Err(error) = invocation.load_unit_environment(|warning| warn(&warning)) {
+        // A restore must not depend on that file, but `--check` would verify other settings than the unit's.
+        match invocation {
+            Invocation::Command(_) => warn(&error),
+            Invocation::Agent(_) => return fail(&error, EXIT_USAGE),
+        }
     }
 
+    let unit_warnings = invocation.unit_environment_warnings();
     match invocation {
         Invocation::Command(command) => run_command(command),
-        Invocation::Agent(options) => run_agent(*options),
+        Invocation::Agent(options) => run_agent(*options, &unit_warnings),
     }
 }
 
 /// Runs the agent until it stops, or with `--check` only validates its configuration.
-fn run_agent(options: Options) -> ExitCode {
+fn run_agent(options: Options, unit_warnings: &[String]) -> ExitCode {
     let check = options.check;
     let read =
         Sources::read(options, Host::here()).and_then(|sources| Ok((sources.config()?, sources)));
@@ -104,7 +107,12 @@ fn run_agent(options: Options) -> ExitCode {
                 return fail(&format_args!("cannot start the logging thread: {error}"), 1);
             }
         };
-    for warning in sources.warnings().iter().chain(&no_backups) {
+    for warning in sources
+        .warnings()
+        .iter()
+        .chain(&no_backups)
+        .chain(unit_warnings)
+    {
         tracing::warn!("possible configuration mistake: {warning}");
     }
 

@@ -43,7 +43,7 @@ use crate::{
         tls,
         turns::{self, command::MaintenanceArgs},
     },
-    os::environment_file,
+    os::environment_file::{self, EnvironmentFile},
 };
 
 pub use crate::operator::{launch::exec, repair::command as voters};
@@ -299,22 +299,39 @@ impl Invocation {
         Ok(Self::Command(AnyCommand(command)))
     }
 
-    /// Restarts this process with the systemd unit's credentials, if it may need them for the store. Only for `main`.
+    /// Restarts this process with the systemd unit's variables, if it checks that unit or may need its credentials for the
+    /// store. Only for `main`.
     #[doc(hidden)]
-    pub fn load_unit_environment(&self) -> io::Result<()> {
+    pub fn load_unit_environment(&self, warn: impl Fn(&str)) -> io::Result<()> {
         let reads_store = match self {
-            Self::Agent(options) => {
-                options.check && options.config.as_deref() == Some(Path::new(config::SYSTEM_FILE))
-            }
+            Self::Agent(options) => options.check && is_of_system_unit(options),
             Self::Command(command) => matches!(command.0, CommandKind::Backup(_)),
         };
 
         if reads_store {
-            environment_file::restart_with_system_file()
+            environment_file::restart_with_system_file(warn)
         } else {
             Ok(())
         }
     }
+
+    /// Returns the warnings about the environment file, if this starts the agent of the systemd unit. Only for `main`.
+    #[doc(hidden)]
+    pub fn unit_environment_warnings(&self) -> Vec<String> {
+        match self {
+            Self::Agent(options) if !options.check && is_of_system_unit(options) => {
+                match EnvironmentFile::read_system_file() {
+                    Ok(file) => file.warnings,
+                    Err(error) => vec![error.to_string()],
+                }
+            }
+            Self::Agent(_) | Self::Command(_) => Vec::new(),
+        }
+    }
+}
+
+fn is_of_system_unit(options: &Options) -> bool {
+    options.config.as_deref() == Some(Path::new(config::SYSTEM_FILE))
 }
 
 impl AnyCommand {

@@ -1,11 +1,24 @@
-//! Reads the agent unit's `EnvironmentFile=`, so that commands can reach the store with the agent's credentials.
+//! Reads the agent unit's `EnvironmentFile=`, so that commands have the agent's settings and credentials.
+
+mod syntax;
 
 use std::{
-    collections::BTreeMap, env, fs, iter::Peekable, os::unix::process::CommandExt as _,
-    process::Command, str::Chars,
+    collections::BTreeMap,
+    env, fs,
+    io::{self, ErrorKind},
+    os::unix::process::CommandExt as _,
+    path::Path,
+    process::Command,
 };
 
+use chronik_providers::text;
+
 pub(crate) const SYSTEM_FILE: &str = "/etc/chronik-agent/env";
+/// Linux limits one variable to 128 KiB, and by default all of them to 2 MiB.
+const MAX_BYTES: usize = 1 << 20;
+
+/// Set in the process that has been run again with the file's variables.
+const RESTARTED: &str = "CHRONIK_UNIT_ENVIRONMENT_LOADED";
 
 /// Variables that choose an identity. Mixing a caller's with the file's would give neither.
 const IDENTITIES: [&str; 7] = [
@@ -18,160 +31,86 @@ const IDENTITIES: [&str; 7] = [
     "GOOGLE_APPLICATION_CREDENTIALS",
 ];
 
-/// Runs this process again with the variables of [`SYSTEM_FILE`] that it lacks, because setting them in place is unsafe.
-/// Returns if there are none, the user cannot read the file, or the caller has credentials of its own.
-pub(crate) fn restart_with_system_file() -> std::io::Result<()> {
-    let mut variables = parse(&fs::read_to_string(SYSTEM_FILE).unwrap_or_default());
-    variables.retain(|name, _| env::var_os(name).is_none());
+/// What systemd takes from an environment file.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct EnvironmentFile {
+    pub(crate) variables: BTreeMap<String, String>,
+    /// What systemd ignores, or reads differently than it looks. No warning quotes the file, which holds secrets.
+    pub(crate) warnings: Vec<String>,
+}
 
+impl EnvironmentFile {
+    pub(crate) fn parse(bytes: &[u8]) -> Self {
+        syntax::parse(bytes)
+    }
+
+    /// Reads [`SYSTEM_FILE`]. A file that is missing, or that this user may not read, counts as empty.
+    pub(crate) fn read_system_file() -> io::Result<Self> {
+        let path = Path::new(SYSTEM_FILE);
+        let bytes = fs::metadata(path)
+            .and_then(|metadata| text::require_regular(&metadata))
+            .and_then(|()| text::read_bytes(path, MAX_BYTES));
+
+        match bytes {
+            Ok(bytes) => {
+                let mut file = Self::parse(&bytes);
+                for warning in &mut file.warnings {
+                    *warning = format!("{SYSTEM_FILE}, {warning}");
+                }
+                Ok(file)
+            }
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    ErrorKind::NotFound | ErrorKind::PermissionDenied
+                ) =>
+            {
+                Ok(Self::default())
+            }
+            Err(error) => Err(io::Error::new(
+                error.kind(),
+                format!(
+                    "cannot read {SYSTEM_FILE}: {error}; it must be a text file of NAME=VALUE lines"
+                ),
+            )),
+        }
+    }
+}
+
+/// Passes the warnings about [`SYSTEM_FILE`] to `warn`, and runs this process again with the variables that it lacks,
+/// because setting them in place is unsafe. Returns if there is nothing to do.
+pub(crate) fn restart_with_system_file(warn: impl Fn(&str)) -> io::Result<()> {
+    if env::var_os(RESTARTED).is_some() {
+        return Ok(());
+    }
+
+    let EnvironmentFile {
+        mut variables,
+        warnings,
+    } = EnvironmentFile::read_system_file()?;
+    for warning in &warnings {
+        warn(warning);
+    }
+
+    variables.retain(|name, _| env::var_os(name).is_none());
     let has_own_credentials = IDENTITIES
         .iter()
         .filter_map(env::var_os)
         .any(|value| !value.is_empty());
-    if variables.is_empty() || has_own_credentials {
+    if has_own_credentials {
+        variables.retain(|name, _| name.starts_with("CHRONIK_AGENT_"));
+    }
+    // With warnings, the restart keeps a process that `--check` runs as the agent's user from repeating them.
+    if variables.is_empty() && warnings.is_empty() {
         return Ok(());
     }
 
     // `exec` returns only if it fails.
-    Err(Command::new(env::current_exe()?)
+    let error = Command::new(env::current_exe()?)
         .args(env::args_os().skip(1))
         .envs(variables)
-        .exec())
-}
-
-/// Parses an environment file. Follows systemd.exec(5), which ignores any line that is not an assignment to a valid name.
-pub(crate) fn parse(text: &str) -> BTreeMap<String, String> {
-    let mut variables = BTreeMap::new();
-    let mut chars = text.chars().peekable();
-
-    while let Some(first) = chars.find(|char| !char.is_ascii_whitespace()) {
-        let is_comment = matches!(first, '#' | ';');
-        if is_comment {
-            while chars.next_if(|char| *char != '\n').is_some() {}
-            continue;
-        }
-
-        let mut name = String::from(first);
-        while let Some(char) = chars.next_if(|char| !matches!(char, '\n' | '=')) {
-            name.push(char);
-        }
-        let is_assignment = chars.next() == Some('=');
-        if !is_assignment {
-            continue;
-        }
-
-        // The value may span several lines, so it is consumed even if the name is invalid.
-        let value = read_value(&mut chars);
-        let name = name.trim_end();
-        let is_valid_name = !first.is_ascii_digit()
-            && name
-                .chars()
-                .all(|char| char.is_ascii_alphanumeric() || char == '_');
-        if is_valid_name {
-            variables.insert(name.to_owned(), value);
-        }
-    }
-    variables
-}
-
-/// Consumes quoted parts and then the rest of the line, in which quotes are literal.
-fn read_value(chars: &mut Peekable<Chars<'_>>) -> String {
-    let mut value = String::new();
-    loop {
-        while chars.next_if(|char| matches!(char, ' ' | '\t')).is_some() {}
-        let Some(quote) = chars.next_if(|char| matches!(char, '"' | '\'')) else {
-            break;
-        };
-        read_quoted(chars, quote, &mut value);
-    }
-
-    read_rest_of_line(chars, &mut value);
-    value
-}
-
-/// Appends the text up to the closing `quote` to `value`. Only double quotes know escapes.
-fn read_quoted(chars: &mut Peekable<Chars<'_>>, quote: char, value: &mut String) {
-    while let Some(char) = chars.next() {
-        if char == quote {
-            return;
-        }
-        if quote != '"' || char != '\\' {
-            value.push(char);
-            continue;
-        }
-
-        match chars.next_if(|next| "\"\\`$\n".contains(*next)) {
-            // The line is continued.
-            Some('\n') => {}
-            Some(escaped) => value.push(escaped),
-            // Before any other character, the backslash is literal.
-            None => value.push('\\'),
-        }
-    }
-}
-
-/// Appends the rest of the line to `value`, without trailing whitespace. A backslash escapes any character.
-fn read_rest_of_line(chars: &mut Peekable<Chars<'_>>, value: &mut String) {
-    let mut trimmed_len = value.len();
-    while let Some(char) = chars.next() {
-        match char {
-            '\n' | '\r' => break,
-            '\\' => match chars.next() {
-                // The line is continued, or the file ends.
-                Some('\n') | None => {}
-                Some(escaped) => value.push(escaped),
-            },
-            _ => value.push(char),
-        }
-
-        if !char.is_ascii_whitespace() {
-            trimmed_len = value.len();
-        }
-    }
-    value.truncate(trimmed_len);
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Each text sets only `A`. Comments and lines that are not valid assignments are skipped.
-    #[test]
-    fn values_are_read_as_systemd_reads_them() {
-        for (rule, text, expected) in [
-            ("the line ending is dropped", "A=x/y+z==\r\n", "x/y+z=="),
-            (
-                "other lines are skipped, spaces are trimmed, and `$` is literal",
-                "# B='\n; C=1\nexport D=1\nE\n1F=1\n  A = $x y  \n",
-                "$x y",
-            ),
-            (
-                "the last assignment wins, and an inner quote or `#` is literal",
-                "A=old\nA=it's # kept",
-                "it's # kept",
-            ),
-            (
-                "single quotes keep newlines and backslashes",
-                "A='{\n\"k\": \"\\n\"}'\n",
-                "{\n\"k\": \"\\n\"}",
-            ),
-            (
-                "double quotes unescape a quote and a backslash, but not `n`",
-                r#"A="a\"b\\c\n " "#,
-                r#"a"b\c\n "#,
-            ),
-            (
-                "a backslash joins lines or keeps a trailing space",
-                "A=a\\\nb\\ ",
-                "ab ",
-            ),
-            ("a value may be empty", "A=", ""),
-        ] {
-            assert_eq!(
-                parse(text),
-                [("A".to_owned(), expected.to_owned())].into(),
-                "{rule}: {text}"
-            );
-        }
-    }
+        .env(RESTARTED, "1")
+        .exec();
+    let message = format!("cannot use the variables of {SYSTEM_FILE}: {error}");
+    Err(io::Error::new(error.kind(), message))
 }

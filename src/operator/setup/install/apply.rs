@@ -10,12 +10,12 @@ use std::{
 
 use super::{
     host::{self, DataState, HostState, run},
-    layout::{ADMIN_KEY, AGENT, CA_GROUP, DATA, ENVIRONMENT, TOKEN},
+    layout::{ADMIN_KEY, AGENT, CA_GROUP, DATA, TOKEN},
     plan::{Request, Step},
 };
 use crate::{
     config::file_settings::{self, FileSettings},
-    os::{atomic_file, environment_file},
+    os::{atomic_file, environment_file::EnvironmentFile},
     servers::launch::data_dir::unix_ms,
 };
 
@@ -85,11 +85,16 @@ impl Scratch {
         if skips_store {
             check.arg("--skip-store");
         }
-        let environment = environment_file::parse(host.text(ENVIRONMENT).unwrap_or_default());
+
+        let environment = EnvironmentFile::read_system_file()?;
+        for warning in &environment.warnings {
+            writeln!(io::stderr(), "chronik-agent: warning: {warning}").ok();
+        }
+
         let checked = check
             .env_clear()
             .env("PATH", "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin")
-            .envs(environment)
+            .envs(environment.variables)
             .uid(uid)
             .gid(gid)
             .current_dir("/")

@@ -23,6 +23,7 @@ use super::{
 };
 use crate::{
     config::Config,
+    os::environment_file::EnvironmentFile,
     servers::{is_unused_etcd, launch::data_dir::ID_FILE},
 };
 
@@ -320,6 +321,10 @@ fn file(path: &Path) -> io::Result<FileState> {
     let metadata = fs::metadata(path)?;
     let user = name("passwd", metadata.uid()).unwrap_or_default();
     let group = name("group", metadata.gid()).unwrap_or_default();
+    if path == Path::new(ENVIRONMENT) {
+        // This enforces its size limit.
+        EnvironmentFile::read_system_file()?;
+    }
     let text = text::decode_commented(&Zeroizing::new(fs::read(path)?))?.into();
 
     Ok(FileState {

@@ -22,7 +22,7 @@ use crate::{
     backup_store::keys,
     config::file_settings::{self, FileSettings},
     fingerprints::{History, SAVED_KEYS, Secret},
-    os::environment_file,
+    os::environment_file::EnvironmentFile,
     pki::authority::Authority,
 };
 
@@ -250,7 +250,7 @@ fn check_units(host: &HostState) -> Result<(), String> {
         let has_settings = match path.as_str() {
             // This check runs only before `setup` has written its unit, so an existing one is someone else's.
             ETCD_UNIT | CHRONIK_UNIT => true,
-            DEBIAN_SETTINGS => !environment_file::parse(text).is_empty(),
+            DEBIAN_SETTINGS => !EnvironmentFile::parse(text.as_bytes()).variables.is_empty(),
             ENVIRONMENT => lines.any(|line| line.starts_with("CHRONIK_AGENT_")),
             other => {
                 let is_override =

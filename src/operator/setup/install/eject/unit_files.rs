@@ -154,7 +154,7 @@ pub(super) fn environment(variables: &BTreeMap<String, String>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::os::environment_file;
+    use crate::os::environment_file::EnvironmentFile;
 
     const START: &str = "ExecStart={ path=/usr/bin/chronik-agent ; argv[]=/usr/bin/chronik-agent exec -- /usr/bin/etcd ; pid=0 }";
 
@@ -230,6 +230,7 @@ mod tests {
     #[test]
     fn values_survive_the_environment_file() {
         let variables = [("ETCD_NAME".to_owned(), " a\\\"b' $c `d` %h\n#".to_owned())].into();
-        assert_eq!(environment_file::parse(&environment(&variables)), variables);
+        let file = EnvironmentFile::parse(environment(&variables).as_bytes());
+        assert_eq!(file.variables, variables);
     }
 }
