@@ -6,6 +6,7 @@ mod cloud_region;
 mod cloud_tags;
 mod core_settings;
 mod crash_watch;
+mod directive_log;
 mod error;
 mod event_loop;
 mod events;

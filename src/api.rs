@@ -10,6 +10,7 @@ pub(crate) mod drain;
 pub(crate) mod failure_domains;
 pub(crate) mod former_id;
 pub(crate) mod health;
+pub(crate) mod hosts;
 pub mod keys;
 pub(crate) mod maintenance;
 pub mod notices;
@@ -24,12 +25,12 @@ pub(crate) mod status;
 mod time;
 pub mod voters;
 
-use std::{net::SocketAddr, time::Duration};
+use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
 use chronik_core::{
     bootstrap::ClusterId,
     membership::{DIMENSIONS, MemberStatus, Reach},
-    node::{ClusterName, Endpoints, Epoch, NodeId, NodeName, Role, Tags},
+    node::{ClusterName, EndpointName, Endpoints, Epoch, NodeId, NodeName, Role, Tags},
     quorum::{Basis, QuorumStatus},
     view::check_results::CheckResults,
 };
@@ -109,6 +110,9 @@ pub struct VersionedMember {
     /// The result of each `--endpoint-check` of the member, by endpoint; absent if it has none.
     #[serde(default, skip_serializing_if = "CheckResults::is_empty")]
     pub(crate) checks: CheckResults,
+    /// How each failing check fails, such as `status 503` or `timeout`; absent if the member does not say.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) check_failures: BTreeMap<EndpointName, String>,
     /// True if the member is drained, so that clients are not sent to it; absent otherwise.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) draining: bool,

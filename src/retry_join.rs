@@ -359,6 +359,13 @@ impl ProviderPoller {
         let last_poll_succeeded = self.report.answered.is_some() && self.report.error.is_none();
         if !last_poll_succeeded || self.report.addrs != addrs {
             tracing::info!(provider, spec, ?addrs, "seeds");
+            if addrs.is_empty() {
+                tracing::warn!(
+                    provider,
+                    spec,
+                    "a discovery provider finds no host, not even this one: if this persists, check --retry-join"
+                );
+            }
         }
 
         if self.report.warnings != warnings {

@@ -213,6 +213,20 @@ impl Snapshot {
         };
         format!("{}: {}", reason.sentence(), context.fix(reason))
     }
+
+    /// Adds the member's name to each node id in a log message. A command, which is quoted with backticks, stays as it is.
+    pub(crate) fn with_names(&self, message: &str) -> String {
+        let mut parts: Vec<String> = message.split('`').map(str::to_owned).collect();
+        for member in self.membership.members.values() {
+            let id = member.id.to_string();
+            for prose in parts.iter_mut().step_by(2) {
+                if prose.contains(&id) && !prose.contains(member.name.as_str()) {
+                    *prose = prose.replace(&id, &format!("{id} ({})", member.name));
+                }
+            }
+        }
+        parts.join("`")
+    }
 }
 
 /// Facts that do not change while the agent runs.

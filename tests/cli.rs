@@ -3,6 +3,7 @@
 mod exec;
 pub(crate) mod remedies;
 mod status;
+mod tables;
 
 use std::{
     fs,

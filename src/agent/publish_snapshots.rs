@@ -14,13 +14,14 @@ use chronik_core::{
     membership::{Membership, ReservedTag},
     mode::shows_server,
     node::NodeId,
-    view::{View, announced_check, check_results},
+    view::{View, announced_check, check_failures, check_results},
 };
 use chronik_rules::planner::SharedState;
 use tokio::sync::watch;
 
 use super::{
     cloud_tags::Location,
+    directive_log,
     events::{dispatch::Dispatcher, server_changes::ServerChanges, snapshot_diff::SnapshotDiffer},
     member_servers,
     snapshot_schedule::SnapshotSchedule,
@@ -163,11 +164,13 @@ impl Publisher {
             &machine.gossip().own_metadata().endpoints,
             *self.channels.is_draining.borrow(),
         );
+        let failures = check_failures::encode(self.channels.endpoint_checks.borrow().failures());
         let events = self.channels.user_events.tag.borrow().clone();
         let tags = [
             (ReservedTag::Events, events.as_deref()),
             (ReservedTag::Detach, detach),
             (ReservedTag::Checks, checks.as_deref()),
+            (ReservedTag::CheckFailures, failures.as_deref()),
             (ReservedTag::CheckSpecs, check_specs.as_deref()),
         ];
         machine.set_tags(tags, now);
@@ -418,6 +421,7 @@ impl Publisher {
         // These log the operator's findings, and each reason to wait that has lasted for a few seconds.
         self.operator.log_findings(&status, now);
         self.reasons.update(&next, now);
+        directive_log::log_new(&last, &next);
 
         let has_new_answers = has_new_view || has_new_status || servers.index != last.servers.index;
         let full = FullSnapshot {

@@ -66,7 +66,7 @@ impl ReasonLog {
             let code = reason.code();
             // The field is left out if it would repeat the code.
             let cause = if cause == code { None } else { Some(cause) };
-            let text = snapshot.explain(reason);
+            let text = snapshot.with_names(&snapshot.explain(reason));
             if wait_reasons.contains(reason) {
                 tracing::info!(decision = "wait", code, cause, %since, "{text}");
             } else {

@@ -100,6 +100,52 @@ pub(crate) struct VoterStatus {
     pub(crate) down_since: Option<Time>,
 }
 
+/// The state and the progress of a voter's server, in the words of the commands and the status page.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ServerSummary {
+    Up,
+    Unverified,
+    Behind,
+    Stalled,
+    NotStarted,
+    Down,
+    DataLost,
+    Unknown,
+}
+
+impl VoterStatus {
+    pub(crate) fn server_summary(&self) -> ServerSummary {
+        match self.server {
+            ServerStatus::Up if self.progress == Some(Progress::Stalled) => ServerSummary::Stalled,
+            ServerStatus::Up if self.progress == Some(Progress::Behind) => ServerSummary::Behind,
+            ServerStatus::Up if self.leader => ServerSummary::Up,
+            ServerStatus::Up if self.progress == Some(Progress::Unverified) => {
+                ServerSummary::Unverified
+            }
+            ServerStatus::Up => ServerSummary::Up,
+            ServerStatus::Starting => ServerSummary::NotStarted,
+            ServerStatus::Down => ServerSummary::Down,
+            ServerStatus::DataLost => ServerSummary::DataLost,
+            ServerStatus::Unknown => ServerSummary::Unknown,
+        }
+    }
+}
+
+impl ServerSummary {
+    pub(crate) fn words(self) -> &'static str {
+        match self {
+            Self::Up => "up",
+            Self::Unverified => "up (unverified)",
+            Self::Behind => "behind",
+            Self::Stalled => "stalled",
+            Self::NotStarted => "not started",
+            Self::Down => "down",
+            Self::DataLost => "data lost",
+            Self::Unknown => "unknown",
+        }
+    }
+}
+
 /// The latest result of one seed provider.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct ProviderStatus {

@@ -208,6 +208,15 @@ impl Client {
         self.parse(path, &self.get(path, Duration::ZERO).await?)
     }
 
+    /// Fetches the descriptions of the hosts for a table on a terminal. Returns `None` for any other output, which
+    /// scripts read, and if the agent has none, as before release 0.8.0.
+    pub(crate) async fn hosts_for(&self, is_terminal: bool) -> Option<api::hosts::Hosts> {
+        if !is_terminal {
+            return None;
+        }
+        Box::pin(self.get_json("/v1/hosts")).await.ok()
+    }
+
     /// Fetches the bootstrap decision without side effects: the agent does not record that the local server has been
     /// given the decision.
     pub(crate) async fn peek_bootstrap(&self) -> Result<BootstrapResponse, ClientError> {

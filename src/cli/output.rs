@@ -1,5 +1,6 @@
 //! Defines a command's output streams, output format and outcome.
 
+pub(crate) mod locations;
 pub(crate) mod relative_time;
 pub(crate) mod summary;
 pub(crate) mod table;

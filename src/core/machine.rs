@@ -536,7 +536,17 @@ impl Machine {
         }
         self.forgotten = forgotten;
 
+        let names: Vec<_> = self
+            .forgotten
+            .keys()
+            .filter_map(|id| Some((*id, self.membership.members.get(id)?.name.clone())))
+            .collect();
         self.sync_membership(now);
+        for (id, name) in names {
+            if !self.membership.members.contains_key(&id) {
+                tracing::info!(%name, %id, "removed a forgotten member from the member list");
+            }
+        }
         self.update_peer_view(now);
     }
 

@@ -120,7 +120,7 @@ codes! {
         "Wait, or run `maintenance off`";
     MaintenanceTurn = "maintenance_turn", "A host has the turn to restart or defragment. Also the `cause` while its server is down",
         "Wait";
-    MemberFailed = "member_failed", "An agent of a discovery-only cluster has failed",
+    MemberFailed = "member_failed", "An agent without a vote has failed. This degrades only a discovery-only cluster",
         "Start it, or run `forget NODE` if it is permanently gone";
     MemberUnreachable = "member_unreachable", "A member's messages arrive, but nothing reaches it at its advertised address",
         "Correct its `--advertise`, or open its gossip port";
@@ -142,6 +142,8 @@ codes! {
         "See [A new address](../servers/chronik.md#a-new-address)";
     OnlyCopy = "only_copy", "A member stays because it may hold the only copy of some data",
         "Start it, and copy that data elsewhere";
+    ProviderEmpty = "provider_empty", "A seed provider finds no host, not even this one. This degrades an agent that has found no other",
+        "[Check the provider's spec](../how-to/troubleshoot-discovery.md)";
     ProviderFailed = "provider_failed", "A seed provider is failing",
         "Correct the error that `discovery` shows";
     QuorumLost = "quorum_lost", "Too few voters are available",

@@ -546,6 +546,12 @@ fn routes() -> Vec<Route> {
         )
         .response_body::<api::status::ClusterStatus>()
         .long_poll(),
+        get(
+            "/v1/hosts",
+            "each host's vote, health and services, as the commands and the status page show them",
+            status::hosts_endpoint::get,
+        )
+        .response_body::<api::hosts::Hosts>(),
     ];
     routes.extend(cluster_routes());
     routes.extend(bootstrap_routes());

@@ -9,6 +9,7 @@ mod agent_voters;
 mod cluster_problems;
 mod condition;
 mod facts;
+mod failed_members;
 mod ignored_settings;
 mod local_problems;
 mod pending_recovery;
@@ -137,6 +138,7 @@ impl Situation<'_> {
         problems.extend(unconfirmed(self, &problems));
         problems.extend(local_problems(self, &problems));
         problems.extend(host_conditions(self, &problems));
+        problems.extend(failed_members::note(self, &problems));
 
         if let Some(recovery) = pending_recovery::problem(self) {
             problems.retain(|problem| !pending_recovery::explains(problem));

@@ -1,11 +1,14 @@
 //! Sums up the endpoint checks and drains of the live members, for the status and the metrics.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_core::{
     membership::Membership,
     node::EndpointName,
-    view::check_results::{self, CheckState},
+    view::{
+        check_failures,
+        check_results::{self, CheckState},
+    },
 };
 
 #[derive(Debug, Default)]
@@ -23,6 +26,8 @@ pub(crate) struct EndpointHosts {
     pub(crate) draining: usize,
     /// The names of the others, sorted.
     pub(crate) failing: Vec<String>,
+    /// The ways in which their checks fail, as far as their agents say.
+    pub(crate) failures: BTreeSet<String>,
 }
 
 impl<'a> ServiceHealth<'a> {
@@ -35,21 +40,25 @@ impl<'a> ServiceHealth<'a> {
             }
 
             let results = check_results::results_of(member);
+            let failures = check_failures::of(member);
             for endpoint in member.endpoints.keys() {
                 let hosts = health.endpoints.entry(endpoint).or_default();
                 if is_draining {
                     hosts.draining += 1;
                 } else if results.get(endpoint) == Some(&CheckState::Failing) {
                     hosts.failing.push(member.name.to_string());
+                    hosts
+                        .failures
+                        .extend(failures.get(endpoint).map(ToString::to_string));
                 } else {
                     hosts.usable += 1;
                 }
             }
         }
 
-        health.draining.sort_unstable();
+        alphanumeric_sort::sort_str_slice(&mut health.draining);
         for hosts in health.endpoints.values_mut() {
-            hosts.failing.sort_unstable();
+            alphanumeric_sort::sort_str_slice(&mut hosts.failing);
         }
         health
     }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use chronik_core::view::{
     announced_check::AnnouncedChecks,
+    check_failures::{CheckFailures, FailureKind},
     check_results::{CheckResults, CheckState},
 };
 
@@ -15,6 +16,7 @@ pub(crate) struct OwnChecks {
     /// A check is identified by its allocation, so that a late result of a replaced one does not count.
     checks: Vec<Arc<EndpointCheck>>,
     results: CheckResults,
+    failures: CheckFailures,
     /// The first results at the addresses that a reload is about to announce.
     staged: CheckResults,
 }
@@ -28,6 +30,7 @@ impl OwnChecks {
         Self {
             checks: checks.iter().cloned().map(Arc::new).collect(),
             results: results.collect(),
+            failures: CheckFailures::new(),
             staged: CheckResults::new(),
         }
     }
@@ -51,6 +54,10 @@ impl OwnChecks {
         results
     }
 
+    pub(crate) fn failures(&self) -> &CheckFailures {
+        &self.failures
+    }
+
     pub(crate) fn announced(&self) -> AnnouncedChecks {
         self.checks
             .iter()
@@ -59,11 +66,25 @@ impl OwnChecks {
     }
 
     /// Stores a result, and returns true if it is a change.
-    pub(crate) fn record(&mut self, check: &Arc<EndpointCheck>, state: CheckState) -> bool {
+    pub(crate) fn record(
+        &mut self,
+        check: &Arc<EndpointCheck>,
+        result: Result<(), FailureKind>,
+    ) -> bool {
         if !self.contains(check) {
             return false;
         }
-        self.results.insert(check.endpoint.clone(), state) != Some(state)
+
+        let endpoint = &check.endpoint;
+        let (state, failure_before) = match result {
+            Ok(()) => (CheckState::Passing, self.failures.remove(endpoint)),
+            Err(kind) => (
+                CheckState::Failing,
+                self.failures.insert(endpoint.clone(), kind),
+            ),
+        };
+        let state_before = self.results.insert(endpoint.clone(), state);
+        state_before != Some(state) || failure_before != result.err()
     }
 
     pub(crate) fn stage(&mut self, at_new_addresses: CheckResults) {
@@ -84,9 +105,15 @@ impl OwnChecks {
                 .push(unchanged.unwrap_or_else(|| Arc::new(check.clone())));
         }
 
+        // A failure at an old address says nothing about the new one.
+        self.failures
+            .retain(|endpoint, _| !self.staged.contains_key(endpoint));
+
         self.results.append(&mut self.staged);
         self.results
             .retain(|endpoint, _| checks.iter().any(|check| check.endpoint == *endpoint));
+        self.failures
+            .retain(|endpoint, _| self.results.contains_key(endpoint));
     }
 }
 
@@ -104,7 +131,7 @@ mod tests {
         assert!(own.contains(&check));
 
         own.commit(&["web=http".parse().unwrap()]);
-        own.record(&check, Failing);
+        own.record(&check, Err(FailureKind::Timeout));
         assert_eq!(own.results(), web(Passing));
 
         own.commit(&[]);
@@ -116,11 +143,11 @@ mod tests {
         let (mut own, check) = passing_web();
 
         own.stage(web(Failing));
-        own.record(&check, Passing);
+        own.record(&check, Ok(()));
         assert_eq!(own.results(), web(Failing));
 
         own.commit(&["web=tcp".parse().unwrap()]);
-        own.record(&check, Passing);
+        own.record(&check, Ok(()));
         assert_eq!(own.results(), web(Failing));
     }
 
@@ -134,10 +161,26 @@ mod tests {
         assert_eq!(own.results(), web(Passing));
     }
 
+    #[test]
+    fn failure_ends_with_a_success_or_with_its_check() {
+        let (mut own, check) = passing_web();
+
+        own.record(&check, Err(FailureKind::Refused));
+        assert!(own.record(&check, Err(FailureKind::Timeout)));
+        assert_eq!(own.failures()[&check.endpoint], FailureKind::Timeout);
+
+        own.record(&check, Ok(()));
+        assert!(own.failures().is_empty());
+
+        own.record(&check, Err(FailureKind::Refused));
+        own.commit(&[]);
+        assert!(own.failures().is_empty());
+    }
+
     fn passing_web() -> (OwnChecks, Arc<EndpointCheck>) {
         let mut own = OwnChecks::new(&["web=tcp".parse().unwrap()]);
         let check = own.checks()[0].clone();
-        own.record(&check, Passing);
+        own.record(&check, Ok(()));
         (own, check)
     }
 

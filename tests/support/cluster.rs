@@ -52,6 +52,60 @@ pub(crate) fn start_trio(flags: &[&str]) -> [AgentProcess; 3] {
     agents
 }
 
+pub(crate) fn ec2_name(number: u8) -> String {
+    format!("ip-10-0-1-{number}.eu-west-1.compute.internal")
+}
+
+/// Starts hosts with EC2's names, and waits until the first one describes them all. The first three vote, and the
+/// numbers take turns in the zones a, b and c. Each host has the endpoint `web`, which only host 11 checks, in vain.
+pub(crate) fn start_ec2_fleet(numbers: &[u8]) -> Vec<AgentProcess> {
+    let (addrs, _) = addrs(numbers.len());
+    let seeds = addrs[..3].join(",");
+    let timeout = Duration::from_secs(60);
+
+    let mut agents = Vec::new();
+    for (number, addr) in numbers.iter().zip(&addrs) {
+        let zone = ["zone=c", "zone=a", "zone=b"][usize::from(number % 3)];
+        let mut flags = vec![
+            "--join",
+            &seeds,
+            "--bootstrap-expect=3",
+            "--endpoint=web=:1",
+            "--tag",
+            zone,
+        ];
+        if *number == 11 {
+            flags.extend([
+                "--endpoint-check=web=tcp",
+                "--tag=note=<img src=x onerror=alert(1)>",
+            ]);
+        }
+        agents.push(start(&ec2_name(*number), addr, &flags));
+
+        if agents.len() == 3 {
+            poll_until(timeout, || {
+                let status = agents[0].get("/v1/status").json();
+                (status["failures_tolerated"] == 1)
+                    .then_some(())
+                    .ok_or_else(|| status.to_string())
+            });
+        }
+    }
+
+    poll_until(timeout, || {
+        let response = agents[0].get("/v1/hosts").json();
+        let hosts = response["hosts"].as_array().unwrap();
+        let alive = hosts
+            .iter()
+            .filter(|host| host["status"] == "alive")
+            .count();
+        (alive == numbers.len())
+            .then_some(())
+            .ok_or_else(|| response.to_string())
+    });
+    agents
+}
+
 /// Returns the status of each member that this agent lists, by name.
 pub(crate) fn statuses(agent: &AgentProcess) -> BTreeMap<String, String> {
     let members = agent.get("/v1/members").json();

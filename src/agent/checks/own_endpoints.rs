@@ -1,11 +1,12 @@
 //! Runs the checks of `--endpoint-check`, and passes their results to the event loop.
 
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{convert::Infallible, io, sync::Arc, time::Duration};
 
 use chronik_core::{
     membership::{Metadata, ReservedTag},
     node::Endpoints,
     view::{
+        check_failures::{AnnouncedFailure, FailureKind},
         check_results::{self, CheckResults, CheckState},
         own_check::{DEFAULT_TIMEOUT, OwnCheck},
     },
@@ -27,19 +28,43 @@ const START_WAIT: Duration = Duration::from_secs(5);
 /// The same for a reload, whose client is waiting.
 const RELOAD_WAIT: Duration = DEFAULT_TIMEOUT;
 
+/// A failed check. Only its kind leaves this host.
+struct Failure {
+    kind: FailureKind,
+    detail: String,
+}
+
+impl Failure {
+    fn new(kind: FailureKind, detail: impl Into<String>) -> Self {
+        Self {
+            kind,
+            detail: detail.into(),
+        }
+    }
+
+    fn of_connection(error: &io::Error) -> Self {
+        let kind = if error.kind() == io::ErrorKind::ConnectionRefused {
+            FailureKind::Refused
+        } else {
+            FailureKind::Unreachable
+        };
+        Self::new(kind, error.to_string())
+    }
+}
+
 /// Runs each check before the agent gossips, so that a restart does not announce a working service as failing.
 pub(crate) async fn check_once(handle: &Handle) {
     let checks = handle.channels.endpoint_checks.borrow().checks().to_vec();
     let endpoints = announced_endpoints(handle);
 
-    let states = join_all(
+    let results = join_all(
         checks
             .iter()
-            .map(|check| first_state(check, &endpoints, START_WAIT)),
+            .map(|check| first_result(check, &endpoints, START_WAIT)),
     )
     .await;
-    for (check, state) in checks.iter().zip(states) {
-        publish(check, state, handle);
+    for (check, result) in checks.iter().zip(results) {
+        publish(check, result, handle);
     }
 }
 
@@ -56,10 +81,11 @@ pub(crate) async fn reload(
         .iter()
         .filter(|check| before.get(&check.endpoint) != endpoints.get(&check.endpoint))
         .map(|check| async {
-            (
-                check.endpoint.clone(),
-                first_state(check, endpoints, RELOAD_WAIT).await,
-            )
+            let state = match first_result(check, endpoints, RELOAD_WAIT).await {
+                Ok(()) => CheckState::Passing,
+                Err(_) => CheckState::Failing,
+            };
+            (check.endpoint.clone(), state)
         })
         .collect();
     let first_results = join_all(at_new_addresses).await.into_iter().collect();
@@ -117,6 +143,7 @@ async fn run_until_replaced(check: Arc<EndpointCheck>, handle: &Handle) {
 async fn run_check(check: &Arc<EndpointCheck>, handle: &Handle) -> Infallible {
     let endpoint = &check.endpoint;
     let mut progress = OwnCheck::default();
+    let mut announced = AnnouncedFailure::default();
     let mut logged = CheckState::Passing;
 
     loop {
@@ -124,25 +151,30 @@ async fn run_check(check: &Arc<EndpointCheck>, handle: &Handle) -> Infallible {
         let result = probe(check, &announced_endpoints(handle)).await;
 
         if let Some(state) = progress.handle_result(result.is_ok()) {
-            match result {
+            match &result {
                 _ if state == logged => {}
                 Ok(()) => tracing::info!(%endpoint, "the endpoint passes its check"),
-                Err(error) => tracing::warn!(
-                    %endpoint, error,
+                Err(failure) => tracing::warn!(
+                    %endpoint, error = failure.detail,
                     "the endpoint fails its check, so clients are not sent to it: \
                      start its service, or correct --endpoint or --endpoint-check"
                 ),
             }
             logged = state;
-            publish(check, state, handle);
+
+            if result.is_ok() {
+                announced = AnnouncedFailure::default();
+            }
+            let result = result.map_err(|failure| announced.handle_failure(failure.kind));
+            publish(check, result, handle);
         }
         sleep_until(OwnCheck::next_start(started).into()).await;
     }
 }
 
-fn publish(check: &Arc<EndpointCheck>, state: CheckState, handle: &Handle) {
+fn publish(check: &Arc<EndpointCheck>, result: Result<(), FailureKind>, handle: &Handle) {
     let own_checks = &handle.channels.endpoint_checks;
-    if own_checks.send_if_modified(|own| own.record(check, state)) {
+    if own_checks.send_if_modified(|own| own.record(check, result)) {
         handle.channels.refresh.notify_one();
     }
 }
@@ -156,36 +188,42 @@ fn announced_endpoints(handle: &Handle) -> Endpoints {
         .unwrap_or_default()
 }
 
-async fn first_state(check: &EndpointCheck, endpoints: &Endpoints, wait: Duration) -> CheckState {
+async fn first_result(
+    check: &EndpointCheck,
+    endpoints: &Endpoints,
+    wait: Duration,
+) -> Result<(), FailureKind> {
     match timeout(wait, probe(check, endpoints)).await {
-        Ok(Ok(())) => CheckState::Passing,
-        Ok(Err(_)) | Err(_) => CheckState::Failing,
+        Ok(result) => result.map_err(|failure| failure.kind),
+        Err(_) => Err(FailureKind::Timeout),
     }
 }
 
-async fn probe(check: &EndpointCheck, endpoints: &Endpoints) -> Result<(), String> {
+async fn probe(check: &EndpointCheck, endpoints: &Endpoints) -> Result<(), Failure> {
+    let without_address = |detail| Failure::new(FailureKind::Unreachable, detail);
     let endpoint = endpoints
         .get(&check.endpoint)
-        .ok_or("this agent announces no such endpoint")?;
-    let (host, _port) = endpoint.rsplit_once(':').ok_or("the port is missing")?;
+        .ok_or_else(|| without_address("this agent announces no such endpoint"))?;
+    let (host, _port) = endpoint
+        .rsplit_once(':')
+        .ok_or_else(|| without_address("the port is missing"))?;
     let address = match check.port {
         Some(port) => format!("{host}:{port}"),
         None => endpoint.clone(),
     };
 
-    timeout(
-        check.timeout,
-        Box::pin(probe_address(check, host, &address)),
-    )
-    .await
-    .unwrap_or_else(|_| Err(format!("no response within {:?}", check.timeout)))
-    .map_err(|error| format!("{address}: {error}"))
+    let probing = Box::pin(probe_address(check, host, &address));
+    let result = timeout(check.timeout, probing).await.unwrap_or_else(|_| {
+        let detail = format!("no response within {:?}", check.timeout);
+        Err(Failure::new(FailureKind::Timeout, detail))
+    });
+    result.map_err(|Failure { kind, detail }| Failure::new(kind, format!("{address}: {detail}")))
 }
 
-async fn probe_address(check: &EndpointCheck, host: &str, address: &str) -> Result<(), String> {
+async fn probe_address(check: &EndpointCheck, host: &str, address: &str) -> Result<(), Failure> {
     let stream = TcpStream::connect(address)
         .await
-        .map_err(|error| error.to_string())?;
+        .map_err(|error| Failure::of_connection(&error))?;
     let Some(http) = &check.http else {
         return Ok(());
     };
@@ -194,7 +232,9 @@ async fn probe_address(check: &EndpointCheck, host: &str, address: &str) -> Resu
     let host_header = server_name.unwrap_or(address);
     if http.uses_tls {
         let stream =
-            connect_for_check(stream, server_name.unwrap_or(host), http.ca_file.as_deref()).await?;
+            connect_for_check(stream, server_name.unwrap_or(host), http.ca_file.as_deref())
+                .await
+                .map_err(|error| Failure::new(FailureKind::Tls, error))?;
         request(stream, host_header, &http.path).await
     } else {
         request(stream, host_header, &http.path).await
@@ -206,12 +246,15 @@ async fn request(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     host: &str,
     path: &str,
-) -> Result<(), String> {
-    let status = super::http_request::get(stream, host, path).await?;
+) -> Result<(), Failure> {
+    let status = super::http_request::get(stream, host, path)
+        .await
+        .map_err(|error| Failure::new(FailureKind::BadResponse, error))?;
     if status.is_success() || status.is_redirection() {
         Ok(())
     } else {
-        Err(format!("status {status}"))
+        let kind = FailureKind::Status(status.as_u16());
+        Err(Failure::new(kind, format!("status {status}")))
     }
 }
 
@@ -226,13 +269,13 @@ mod tests {
         let own = OwnChecks::new(&["web=tcp".parse().unwrap()]);
         let web_check = own.checks()[0].clone();
         api.handle.channels.endpoint_checks.send_replace(own);
-        publish(&web_check, CheckState::Passing, &api.handle);
+        publish(&web_check, Ok(()), &api.handle);
         let watcher = api.handle.channels.endpoint_checks.subscribe();
 
-        publish(&web_check, CheckState::Passing, &api.handle);
+        publish(&web_check, Ok(()), &api.handle);
         assert!(!watcher.has_changed().unwrap());
 
-        publish(&web_check, CheckState::Failing, &api.handle);
+        publish(&web_check, Err(FailureKind::Refused), &api.handle);
         assert!(watcher.has_changed().unwrap());
     }
 }

@@ -139,7 +139,7 @@ fn show(
             heading.extend(["INSTANCE", "STATE", "ZONE"].map(str::to_owned));
         }
         let rows: Vec<Vec<String>> = std::iter::once(heading).chain(rows).collect();
-        table::show(output, &rows)?;
+        table::show_sorted(output, rows, 0)?;
     } else {
         for row in rows {
             writeln!(output.out, "{}", row.join("\t"))?;

@@ -133,7 +133,7 @@ fn show(response: &KeysResponse, output: &mut Output<'_>) -> io::Result<()> {
     });
 
     let rows: Vec<_> = std::iter::once(head).chain(rows).collect();
-    table::show(output, &rows)
+    table::show_sorted(output, rows, 0)
 }
 
 /// Serialises a request into a buffer that is wiped on drop, because it may hold a key.

@@ -1,10 +1,10 @@
 //! Implements `members`, which lists the members as a table, tab-separated lines, JSON or a custom template.
 
-use std::{io, ops::Range};
+use std::{collections::BTreeMap, io};
 
 use chronik_core::{
     escape::shown,
-    membership::{MemberStatus, Reach, ReservedTag},
+    membership::{MemberStatus, ReservedTag},
     node::Role,
     string_enum::StringEnum,
     view::check_results::CheckState,
@@ -15,7 +15,10 @@ use clap::{
 };
 
 use crate::{
-    api::{self, VersionedMember, bootstrap::ServerState},
+    api::{
+        self, VersionedMember,
+        hosts::{Host, Hosts},
+    },
     cli::{
         client::{Client, RawApiResponse, with_query},
         error::CliError,
@@ -90,7 +93,7 @@ pub(crate) async fn run(args: MembersArgs, output: &mut Output<'_>) -> Result<Ou
     } else {
         Format::Table
     };
-    let show = |client: &Client, response: &RawApiResponse, output: &mut Output<'_>| {
+    let show = async |client: &Client, response: &RawApiResponse, output: &mut Output<'_>| {
         let response: api::VersionedMembers = client.parse(&path, response)?;
         if !response.complete {
             writeln!(
@@ -99,15 +102,23 @@ pub(crate) async fn run(args: MembersArgs, output: &mut Output<'_>) -> Result<Ou
             )?;
         }
 
+        let hosts = client.hosts_for(output.terminal).await;
         let template = args.template.as_deref().unwrap_or_default();
-        print_members(response.members, args.format, template, output)
+        print_members(
+            response.members,
+            hosts.as_ref(),
+            args.format,
+            template,
+            output,
+        )
     };
-    args.view.run(&path, format, output, show).await
+    args.view.run_async(&path, format, output, show).await
 }
 
 /// Prints the members in `format`. The default is a table on a terminal, and tab-separated lines otherwise.
 fn print_members(
     mut members: Vec<VersionedMember>,
+    hosts: Option<&Hosts>,
     format: Option<MembersFormat>,
     template: &str,
     output: &mut Output<'_>,
@@ -125,13 +136,16 @@ fn print_members(
             let lines = render_per_member(template, &members).map_err(CliError::Template)?;
             writeln!(output.out, "{}", lines.join("\n"))?;
         }
-        Some(MembersFormat::Wide) => table::show(output, &wide_rows(&members))?,
-        Some(MembersFormat::Table) => print_fitted_table(&members, output)?,
-        None if output.terminal => print_fitted_table(&members, output)?,
+        Some(MembersFormat::Wide) => {
+            let rows = wide_rows(&members, hosts, output.terminal);
+            table::show_sorted(output, rows, NAME_COLUMN)?;
+        }
+        Some(MembersFormat::Table) => print_fitted_table(&members, hosts, output)?,
+        None if output.terminal => print_fitted_table(&members, hosts, output)?,
         // For JSON, the caller has printed the response and discards this output.
         Some(MembersFormat::Json) | None => {
             for member in &members {
-                let cells = row(member).map(|cell| shown(&cell).into_owned());
+                let cells = row(member, false).map(|cell| shown(&cell).into_owned());
                 writeln!(output.out, "{}", cells.join("\t"))?;
             }
         }
@@ -144,9 +158,12 @@ fn print_members(
     })
 }
 
-/// Prints a summary and the member table. The endpoints, tags and ids are left out, unless the output is a terminal
-/// that is wide enough for all columns.
-fn print_fitted_table(members: &[VersionedMember], output: &mut Output<'_>) -> io::Result<()> {
+/// Prints a summary and the member table, with the columns that fit the terminal.
+fn print_fitted_table(
+    members: &[VersionedMember],
+    hosts: Option<&Hosts>,
+    output: &mut Output<'_>,
+) -> io::Result<()> {
     if members.is_empty() {
         return writeln!(output.out, "No member matches.");
     }
@@ -157,19 +174,44 @@ fn print_fitted_table(members: &[VersionedMember], output: &mut Output<'_>) -> i
         .collect();
     writeln!(output.out, "{}\n", summary::members(&plain))?;
 
-    let mut rows = wide_rows(members);
-    if output.terminal && table::natural_width(&rows) <= usize::from(table::width()) {
-        return table::show(output, &rows);
+    let mut rows = wide_rows(members, hosts, output.terminal);
+    let width = usize::from(table::width());
+    if output.terminal && table::natural_width(&rows) <= width {
+        return table::show_sorted(output, rows, NAME_COLUMN);
     }
 
-    for row in &mut rows {
-        row.drain(WIDE_ONLY_COLUMNS);
+    for title in WIDE_ONLY_COLUMNS {
+        remove_column(&mut rows, title);
     }
-    table::show(output, &rows)?;
+    if output.terminal {
+        remove_columns_beyond(width, &mut rows);
+    }
+    table::show_sorted(output, rows, NAME_COLUMN)?;
     writeln!(
         output.out,
         "\n* this agent. Ids, endpoints and tags: --format wide"
     )
+}
+
+fn remove_columns_beyond(width: usize, rows: &mut [Vec<String>]) {
+    for title in OPTIONAL_COLUMNS {
+        if table::least_width(rows) + ROOM_FOR_REMARKS > width {
+            remove_column(rows, title);
+        }
+    }
+    for title in LAST_OPTIONAL_COLUMNS {
+        if table::least_width(rows) > width {
+            remove_column(rows, title);
+        }
+    }
+}
+
+fn remove_column(rows: &mut [Vec<String>], title: &str) {
+    if let Some(column) = rows[0].iter().position(|cell| cell == title) {
+        for row in rows {
+            row.remove(column);
+        }
+    }
 }
 
 /// Renders the template once per member. An undefined field is an error, because an empty value could make a script
@@ -193,12 +235,26 @@ pub(crate) fn render_per_member(
         .collect()
 }
 
-/// The columns that a narrow terminal omits: endpoints, tags and id.
-const WIDE_ONLY_COLUMNS: Range<usize> = 7..10;
+const NAME_COLUMN: usize = 1;
+/// The columns that are shown only if all of them fit.
+const WIDE_ONLY_COLUMNS: [&str; 3] = ["ENDPOINTS", "TAGS", "ID"];
+/// The columns that a narrow terminal then omits, in this order.
+const OPTIONAL_COLUMNS: [&str; 3] = ["RTT", "FOR", "VERSION"];
+/// The width that those columns must leave, so that a cell of several words does not wrap after each.
+const ROOM_FOR_REMARKS: usize = 10;
+/// The columns that it omits only if even single words do not fit, so that each member still has one row.
+const LAST_OPTIONAL_COLUMNS: [&str; 2] = ["ROLE", "ADDR"];
 
 /// Returns the heading and one row per member, with all columns. `*` marks this agent, and `FOR` is the time for which
 /// the member has had its status.
-fn wide_rows(members: &[VersionedMember]) -> Vec<Vec<String>> {
+fn wide_rows(
+    members: &[VersionedMember],
+    hosts: Option<&Hosts>,
+    is_terminal: bool,
+) -> Vec<Vec<String>> {
+    let described = hosts.iter().flat_map(|hosts| &hosts.hosts);
+    let described: BTreeMap<_, _> = described.map(|host| (host.id, host)).collect();
+
     let heading = [
         "",
         "NAME",
@@ -216,8 +272,13 @@ fn wide_rows(members: &[VersionedMember]) -> Vec<Vec<String>> {
 
     let mut rows = vec![heading.to_vec()];
     for versioned in members {
-        let [name, addr, _, role, _, endpoints, tags, id, version, _] = row(versioned);
+        let [name, addr, _, _, _, endpoints, tags, id, version, _] = row(versioned, is_terminal);
         let member = &versioned.member;
+        // The description comes from a second request, and the member may have changed in between.
+        let host = match described.get(&Some(member.id)) {
+            Some(host) if host.status == Some(member.status) => Host::clone(host),
+            Some(_) | None => Host::of_member(versioned),
+        };
         let mark = if member.myself { "*" } else { "" }.to_owned();
         let rtt = member
             .rtt_s
@@ -226,10 +287,10 @@ fn wide_rows(members: &[VersionedMember]) -> Vec<Vec<String>> {
             mark,
             name,
             addr,
-            format_status(versioned),
+            host.summary(),
             age(member.since),
             rtt,
-            role,
+            host.role.word().to_owned(),
             endpoints,
             tags,
             id,
@@ -237,33 +298,6 @@ fn wide_rows(members: &[VersionedMember]) -> Vec<Vec<String>> {
         ]);
     }
     rows
-}
-
-/// Formats a member's status followed by any problems, such as `alive, degraded`.
-fn format_status(versioned: &VersionedMember) -> String {
-    let member = &versioned.member;
-    let mut status = member.status.to_string();
-    // A degraded member is flapping: it is repeatedly suspected or declared failed.
-    if member.degraded {
-        status += ", degraded";
-    }
-    // For a member that has failed or left, what is known about its server and its path is out of date.
-    if !member.status.is_active() {
-        return status;
-    }
-
-    for remark in service_remarks(versioned) {
-        status += &format!(", {remark}");
-    }
-    if member.server == Some(ServerState::Silent) {
-        status += ", server down";
-    }
-    match member.reach {
-        Some(Reach::Stream) => status += ", TCP only",
-        Some(Reach::Others) => status += ", reachable only indirectly",
-        Some(Reach::Datagram) | None => {}
-    }
-    status
 }
 
 /// Says why clients are not sent to a live member. The service of a draining one is expected to stop.
@@ -283,7 +317,7 @@ fn service_remarks(versioned: &VersionedMember) -> Vec<String> {
 }
 
 /// Returns the columns of the tab-separated output. Scripts depend on the order, so add new columns last.
-fn row(versioned: &VersionedMember) -> [String; 10] {
+fn row(versioned: &VersionedMember, is_terminal: bool) -> [String; 10] {
     let VersionedMember {
         member, version, ..
     } = versioned;
@@ -302,19 +336,10 @@ fn row(versioned: &VersionedMember) -> [String; 10] {
         member.status.to_string(),
         member.role.to_string(),
         format!("{:.0}", member.since.0),
-        join_or_dash(endpoints),
-        join_or_dash(tags),
+        table::join(endpoints, is_terminal),
+        table::join(tags, is_terminal),
         member.id.to_string(),
         version.clone().unwrap_or_else(|| "-".to_owned()),
-        join_or_dash(service_remarks(versioned).into_iter()),
+        table::join(service_remarks(versioned).into_iter(), is_terminal),
     ]
-}
-
-pub(crate) fn join_or_dash(items: impl Iterator<Item = String>) -> String {
-    let items: Vec<String> = items.collect();
-    if items.is_empty() {
-        "-".to_owned()
-    } else {
-        items.join(",")
-    }
 }

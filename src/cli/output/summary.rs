@@ -138,6 +138,7 @@ pub(crate) fn members(members: &[Member]) -> String {
             continue;
         }
 
+        alphanumeric_sort::sort_str_slice(&mut gone);
         let more = gone.len().saturating_sub(MAX_NAMED);
         gone.truncate(MAX_NAMED);
         message += &format!("; {word}: {}", gone.join(", "));

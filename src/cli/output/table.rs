@@ -1,9 +1,10 @@
-//! Formats responses as aligned tables, or as one line per JSON field. On a terminal, output wraps to fit its width.
+//! Formats responses as aligned tables, or as one line per JSON field. On a terminal, cells wrap between words to fit
+//! its width, so that a name or an address can be copied.
 
 use std::io::{self, Write};
 
 use chronik_core::escape::shown;
-use comfy_table::{ContentArrangement, Table, presets};
+use comfy_table::{ColumnConstraint, ContentArrangement, Table, Width, presets};
 use serde_json::Value;
 
 use super::{Output, relative_time::ago};
@@ -11,16 +12,49 @@ use crate::api::Time;
 
 /// The width assumed if the terminal does not report one.
 const DEFAULT_WIDTH: u16 = 80;
+const COLUMN_GAP: u16 = 2;
 
 /// Writes rows with aligned columns, separated by two spaces.
 pub(crate) fn write(out: &mut dyn Write, rows: &[Vec<String>]) -> io::Result<()> {
     writeln!(out, "{}", format_aligned(rows, None))
 }
 
-/// Writes rows with aligned columns to standard output, wrapping long cells on a terminal.
+/// Writes a table whose first row is its heading.
 pub(crate) fn show(output: &mut Output<'_>, rows: &[Vec<String>]) -> io::Result<()> {
+    if output.terminal {
+        writeln!(output.out, "{}", format_to_fit(rows, width()))
+    } else {
+        write(output.out, rows)
+    }
+}
+
+/// Like [`show`], but on a terminal, sorts the rows by `column` in natural order. A pipe keeps the order of the API.
+pub(crate) fn show_sorted(
+    output: &mut Output<'_>,
+    mut rows: Vec<Vec<String>>,
+    column: usize,
+) -> io::Result<()> {
+    if output.terminal
+        && let Some((_heading, body)) = rows.split_first_mut()
+    {
+        body.sort_by(|one, other| alphanumeric_sort::compare_str(&one[column], &other[column]));
+    }
+    show(output, &rows)
+}
+
+/// Writes rows of a label and a value.
+pub(crate) fn show_pairs(output: &mut Output<'_>, rows: &[Vec<String>]) -> io::Result<()> {
     let width = if output.terminal { Some(width()) } else { None };
     writeln!(output.out, "{}", format_aligned(rows, width))
+}
+
+/// Joins the items of a cell, or returns a dash if there are none. On a terminal, the cell can wrap between them.
+pub(crate) fn join(items: impl Iterator<Item = String>, is_terminal: bool) -> String {
+    let items: Vec<String> = items.collect();
+    if items.is_empty() {
+        return "-".to_owned();
+    }
+    items.join(if is_terminal { ", " } else { "," })
 }
 
 /// Returns the terminal's width in columns.
@@ -37,7 +71,56 @@ pub(crate) fn natural_width(rows: &[Vec<String>]) -> usize {
         .unwrap_or(0)
 }
 
-/// Lays out `rows` without borders, and with control characters escaped. With a `width`, long cells wrap to fit it.
+/// Returns the width of the table if every cell wraps as much as it can.
+pub(crate) fn least_width(rows: &[Vec<String>]) -> usize {
+    least_column_widths(rows).into_iter().map(usize::from).sum()
+}
+
+/// Lays out a table within `width`. If its words do not fit side by side, each row becomes a block of labelled lines.
+fn format_to_fit(rows: &[Vec<String>], width: u16) -> String {
+    let Some((heading, body)) = rows.split_first() else {
+        return String::new();
+    };
+    if least_width(rows) <= usize::from(width) || body.is_empty() {
+        return format_aligned(rows, Some(width));
+    }
+
+    let block = |row: &Vec<String>| {
+        let cells = heading
+            .iter()
+            .zip(row)
+            .filter(|(label, cell)| !label.is_empty() && !cell.is_empty());
+        let pairs: Vec<_> = cells
+            .map(|(label, cell)| vec![label.clone(), cell.clone()])
+            .collect();
+        format_aligned(&pairs, Some(width))
+    };
+    Vec::from_iter(body.iter().map(block)).join("\n\n")
+}
+
+/// Returns for each column the width of its longest word, with the gap to the next column.
+fn least_column_widths(rows: &[Vec<String>]) -> Vec<u16> {
+    let mut widths = Vec::new();
+    for row in rows {
+        widths.resize(widths.len().max(row.len()), 0);
+        for (width, cell) in widths.iter_mut().zip(row) {
+            let longest = shown(cell)
+                .split(' ')
+                .map(|word| word.chars().count())
+                .max();
+            let longest = u16::try_from(longest.unwrap_or(0)).unwrap_or(u16::MAX);
+            *width = longest.saturating_add(COLUMN_GAP).max(*width);
+        }
+    }
+
+    if let Some(last) = widths.last_mut() {
+        *last = last.saturating_sub(COLUMN_GAP);
+    }
+    widths
+}
+
+/// Lays out `rows` without borders, and with control characters escaped. With a `width`, long cells wrap between
+/// words to fit it.
 fn format_aligned(rows: &[Vec<String>], width: Option<u16>) -> String {
     let mut table = Table::new();
     table.load_preset(presets::NOTHING);
@@ -50,8 +133,14 @@ fn format_aligned(rows: &[Vec<String>], width: Option<u16>) -> String {
     for row in rows {
         table.add_row(row.iter().map(|cell| shown(cell)));
     }
-    for column in table.column_iter_mut() {
-        column.set_padding((0, 2));
+    let least_widths = least_column_widths(rows);
+    let count = least_widths.len();
+    for (column, least_width) in table.column_iter_mut().zip(least_widths) {
+        let is_last = column.index + 1 == count;
+        column.set_padding((0, if is_last { 0 } else { COLUMN_GAP }));
+        if width.is_some() {
+            column.set_constraint(ColumnConstraint::LowerBoundary(Width::Fixed(least_width)));
+        }
     }
     table.trim_fmt()
 }
@@ -60,7 +149,7 @@ fn format_aligned(rows: &[Vec<String>], width: Option<u16>) -> String {
 pub(crate) fn show_fields(output: &mut Output<'_>, value: &Value) -> io::Result<()> {
     let mut rows = Vec::new();
     flatten_fields("", value, &mut rows);
-    show(output, &rows)
+    show_pairs(output, &rows)
 }
 
 /// Adds a row of path and value for each leaf of `value`. The items of an array of objects are numbered from 1;
@@ -161,6 +250,32 @@ mod tests {
             String::from_utf8(out).unwrap().lines().collect::<Vec<_>>(),
             expected
         );
+    }
+
+    #[test]
+    fn no_word_is_split_at_any_width() {
+        let rows = [
+            ["NAME", "ADDR", "STATUS", "ENDPOINTS"],
+            [
+                "ip-10-0-1-17.eu-west-1.compute.internal",
+                "[2001:db8::17]:7946",
+                "alive, web failing (status 503)",
+                "api=10.0.1.17:8443, web=10.0.1.17:8080",
+            ],
+        ]
+        .map(|row| row.map(str::to_owned).to_vec());
+
+        for width in 20..200 {
+            let text = format_to_fit(&rows, width);
+
+            let words = Vec::from_iter(text.split_whitespace());
+            for word in rows.iter().flatten().flat_map(|cell| cell.split(' ')) {
+                assert!(words.contains(&word), "{word} at {width}:\n{text}");
+            }
+            // Below 52 columns, the name alone does not fit beside its label.
+            let fits = text.lines().all(|line| line.len() <= usize::from(width));
+            assert!(fits || width < 52, "{width}:\n{text}");
+        }
     }
 
     #[test]

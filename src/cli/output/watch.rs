@@ -44,6 +44,20 @@ impl WatchFlags {
         output: &mut Output<'_>,
         show: impl Fn(&Client, &RawApiResponse, &mut Output<'_>) -> Result<Outcome, CliError>,
     ) -> Result<Outcome, CliError> {
+        let show = async |client: &Client, response: &RawApiResponse, output: &mut Output<'_>| {
+            show(client, response, output)
+        };
+        self.run_async(path, format, output, show).await
+    }
+
+    /// As [`Self::run`], for a `show` that makes requests of its own.
+    pub(crate) async fn run_async(
+        &self,
+        path: &str,
+        format: Format,
+        output: &mut Output<'_>,
+        show: impl AsyncFn(&Client, &RawApiResponse, &mut Output<'_>) -> Result<Outcome, CliError>,
+    ) -> Result<Outcome, CliError> {
         let client = self.at.client()?;
         let mut response = match client.get(path, Duration::ZERO).await {
             // The agent cannot serve this yet, so a watch retries. Any other failure of the first request ends it.
@@ -71,9 +85,9 @@ impl WatchFlags {
                         err: output.err,
                         terminal: false,
                     };
-                    show(&client, &response, &mut discarded)?
+                    show(&client, &response, &mut discarded).await?
                 }
-                Format::Table => show(&client, &response, output)?,
+                Format::Table => show(&client, &response, output).await?,
             };
 
             if !self.watch {

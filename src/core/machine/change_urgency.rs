@@ -14,7 +14,8 @@ use crate::{
 pub(super) const MAX_EAGERLY_REFRESHED_MEMBERS: usize = 16;
 
 /// The reserved tags that may change often, and that no evaluation reads.
-const UNREAD_TAGS: [ReservedTag; 3] = [
+const UNREAD_TAGS: [ReservedTag; 4] = [
+    ReservedTag::CheckFailures,
     ReservedTag::CheckSpecs,
     ReservedTag::Checks,
     ReservedTag::Events,

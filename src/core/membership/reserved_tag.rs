@@ -25,6 +25,8 @@ macro_rules! reserved_tags {
 }
 
 reserved_tags! {
+    /// The way in which each failing check of `--endpoint-check` fails.
+    CheckFailures = "chronik.check_failures",
     /// How other agents can run the checks of `--endpoint-check` while this agent is absent.
     CheckSpecs = "chronik.check_specs",
     /// The results of `--endpoint-check`.

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use chronik_core::{
     membership::{Coordinate, Member, MemberStatus, datacenter},
     node::{ClusterName, NodeId, Role, TagKey},
-    view::{View, check_results},
+    view::{View, check_failures, check_results},
 };
 use serde::{Serialize, Serializer};
 
@@ -74,6 +74,10 @@ pub(crate) fn to_api_members<'a>(
         version: versions.get(&member.id).map(ToString::to_string),
         datacenter: datacenter::of(&member.tags).map(str::to_owned),
         checks: check_results::results_of(member),
+        check_failures: check_failures::of(member)
+            .into_iter()
+            .map(|(endpoint, kind)| (endpoint, kind.to_string()))
+            .collect(),
         draining: check_results::is_draining(member),
     })
 }

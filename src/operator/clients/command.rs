@@ -6,9 +6,10 @@ use chronik_core::{escape::shown, view::UsableServer};
 use clap::Args;
 
 use crate::{
+    api::hosts::Hosts,
     cli::{
         client::{Client, RawApiResponse, with_query},
-        commands::members::{MembersFormat, join_or_dash, render_per_member},
+        commands::members::{MembersFormat, render_per_member},
         error::CliError,
         output::{Format, Outcome, Output, table, watch::WatchFlags},
     },
@@ -56,9 +57,10 @@ pub(crate) async fn run(args: &ServersArgs, output: &mut Output<'_>) -> Result<O
     };
 
     // For JSON, `view.run` prints the response itself, and discards what this closure writes to standard output.
-    let show = |client: &Client, response: &RawApiResponse, output: &mut Output<'_>| {
+    let show = async |client: &Client, response: &RawApiResponse, output: &mut Output<'_>| {
         let list: ServerList = client.parse(PATH, response)?;
-        print(args, &list.servers, output)?;
+        let hosts = client.hosts_for(output.terminal).await;
+        print(args, &list.servers, hosts.as_ref(), output)?;
         if list.stale {
             writeln!(
                 output.err,
@@ -75,7 +77,7 @@ pub(crate) async fn run(args: &ServersArgs, output: &mut Output<'_>) -> Result<O
         })
     };
 
-    match args.view.run(&path, format, output, show).await {
+    match args.view.run_async(&path, format, output, show).await {
         Err(CliError::Client(error)) => Err(error.explain_missing_route("upgrade it").into()),
         result => result,
     }
@@ -85,6 +87,7 @@ pub(crate) async fn run(args: &ServersArgs, output: &mut Output<'_>) -> Result<O
 fn print(
     args: &ServersArgs,
     servers: &[Arc<UsableServer>],
+    hosts: Option<&Hosts>,
     output: &mut Output<'_>,
 ) -> Result<(), CliError> {
     match args.format {
@@ -92,13 +95,13 @@ fn print(
             let template = args.template.as_deref().unwrap_or_default();
             print_template(template, servers, args.view.watch, output)?;
         }
-        Some(MembersFormat::Wide) => print_table(servers, HEADING.len(), output)?,
-        Some(MembersFormat::Table) => print_table(servers, NARROW_COLUMNS, output)?,
-        None if output.terminal => print_table(servers, NARROW_COLUMNS, output)?,
+        Some(MembersFormat::Wide) => print_table(servers, hosts, HEADING.len(), output)?,
+        Some(MembersFormat::Table) => print_table(servers, hosts, NARROW_COLUMNS, output)?,
+        None if output.terminal => print_table(servers, hosts, NARROW_COLUMNS, output)?,
         // For JSON, the caller has printed the response and discards this output.
         Some(MembersFormat::Json) | None => {
             for server in servers {
-                writeln!(output.out, "{}", row(server).join("\t"))?;
+                writeln!(output.out, "{}", row(server, None, false).join("\t"))?;
             }
         }
     }
@@ -160,6 +163,7 @@ fn lacks_only_endpoints(template: &str, server: &UsableServer) -> bool {
 /// Prints a table with the first `columns` columns.
 fn print_table(
     servers: &[Arc<UsableServer>],
+    hosts: Option<&Hosts>,
     columns: usize,
     output: &mut Output<'_>,
 ) -> io::Result<()> {
@@ -170,13 +174,18 @@ fn print_table(
     let heading = HEADING.map(str::to_owned);
     let mut rows = vec![heading[..columns].to_vec()];
     for server in servers {
-        rows.push(row(server)[..columns].to_vec());
+        rows.push(row(server, hosts, output.terminal)[..columns].to_vec());
     }
-    table::show(output, &rows)
+    table::show_sorted(output, rows, 0)
 }
 
-fn row(server: &UsableServer) -> [String; 6] {
-    let role = if server.leader { "leader" } else { "voter" };
+fn row(server: &UsableServer, hosts: Option<&Hosts>, is_terminal: bool) -> [String; 6] {
+    // Without a description, as in a pipe, `voter` stands for every server that does not lead.
+    let role = match hosts.and_then(|hosts| hosts.get(server.id)) {
+        _ if server.leader => "leader",
+        Some(host) => host.role.word(),
+        None => "voter",
+    };
     let endpoints = server
         .endpoints
         .iter()
@@ -190,8 +199,8 @@ fn row(server: &UsableServer) -> [String; 6] {
         server.name.to_string(),
         server.ip.to_string(),
         role.to_owned(),
-        join_or_dash(endpoints),
-        join_or_dash(tags),
+        table::join(endpoints, is_terminal),
+        table::join(tags, is_terminal),
         server.id.to_string(),
     ];
     cells.map(|cell| shown(&cell).into_owned())

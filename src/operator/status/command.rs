@@ -10,10 +10,9 @@ use clap::Args;
 use crate::{
     api::{
         backup::BackupStatus,
-        failure_domains::FailureDomain,
+        hosts::agent_word,
         status::{
-            ClusterStatus, Health, Progress, ProviderStatus, ServerStatus, StatusProblem,
-            VoterStatus,
+            ClusterStatus, Health, ProviderStatus, ServerSummary, StatusProblem, VoterStatus,
         },
     },
     cli::{
@@ -21,7 +20,7 @@ use crate::{
         client::{Client, ClientError, RawApiResponse},
         error::CliError,
         output::{
-            Completion, Format, Outcome, Output,
+            Completion, Format, Outcome, Output, locations,
             relative_time::{age, ago, until},
             table,
             watch::WatchFlags,
@@ -222,13 +221,11 @@ fn print(status: &ClusterStatus, output: &mut Output<'_>) -> io::Result<()> {
     }
 
     writeln!(output.out)?;
-    table::show(output, &overview_rows(status))?;
+    table::show_pairs(output, &overview_rows(status))?;
 
     print_voters(status, output)?;
 
-    let heading = ["LOCATION", "VOTERS ALIVE", "IF IT IS LOST"];
-    let domains = status.failure_domains.iter().map(failure_domain);
-    print_table(&heading, domains.collect(), output)?;
+    locations::print(&status.failure_domains, status.voters.len(), output)?;
 
     for (problem, other_hosts) in group_notes(&status.problems) {
         print_problem(problem, &other_hosts, output)?;
@@ -239,15 +236,21 @@ fn print(status: &ClusterStatus, output: &mut Output<'_>) -> io::Result<()> {
 fn print_voters(status: &ClusterStatus, output: &mut Output<'_>) -> io::Result<()> {
     const SERVER_COLUMN: usize = 1;
 
-    let mut heading = vec!["VOTER", "SERVER", "AGENT", "DOWN FOR"];
-    let mut rows: Vec<_> = status.voters.iter().map(voter).collect();
+    if status.voters.is_empty() {
+        return Ok(());
+    }
+
+    let heading = ["VOTER", "SERVER", "AGENT", "DOWN FOR"].map(str::to_owned);
+    let mut rows = vec![heading.to_vec()];
+    rows.extend(status.voters.iter().map(voter));
     if status.view.agents_only {
-        heading.remove(SERVER_COLUMN);
         for row in &mut rows {
             row.remove(SERVER_COLUMN);
         }
     }
-    print_table(&heading, rows, output)
+
+    writeln!(output.out)?;
+    table::show_sorted(output, rows, 0)
 }
 
 fn overview_rows(status: &ClusterStatus) -> Vec<Vec<String>> {
@@ -285,21 +288,6 @@ fn overview_rows(status: &ClusterStatus) -> Vec<Vec<String>> {
         rows.push(vec!["Backup".to_owned(), backup(backups)]);
     }
     rows
-}
-
-/// Prints an empty line and a table, unless it has no rows.
-fn print_table(
-    heading: &[&str],
-    mut rows: Vec<Vec<String>>,
-    output: &mut Output<'_>,
-) -> io::Result<()> {
-    if rows.is_empty() {
-        return Ok(());
-    }
-
-    rows.insert(0, heading.iter().map(|title| (*title).to_owned()).collect());
-    writeln!(output.out)?;
-    table::show(output, &rows)
 }
 
 /// Prints a problem or a note, with the agents' next action, the fix and the `other_hosts` that have the same note. The
@@ -378,38 +366,18 @@ fn backup(status: &BackupStatus) -> String {
 }
 
 fn voter(voter: &VoterStatus) -> Vec<String> {
-    let server = match voter.server {
-        ServerStatus::Up if voter.progress == Some(Progress::Stalled) => "stalled",
-        ServerStatus::Up if voter.progress == Some(Progress::Behind) => "behind",
-        ServerStatus::Up if voter.leader => "up (leader)",
-        ServerStatus::Up if voter.progress == Some(Progress::Unverified) => "up (unverified)",
-        ServerStatus::Up => "up",
-        ServerStatus::Starting => "not started",
-        ServerStatus::Down => "down",
-        ServerStatus::DataLost => "data lost",
-        ServerStatus::Unknown => "unknown",
+    let summary = voter.server_summary();
+    let server = if summary == ServerSummary::Up && voter.leader {
+        "up (leader)"
+    } else {
+        summary.words()
     };
 
     vec![
         voter.name.clone(),
         server.to_owned(),
-        voter
-            .agent
-            .map_or_else(|| "not seen".to_owned(), |status| status.to_string()),
+        agent_word(voter.agent),
         voter.down_since.map_or_else(|| "-".to_owned(), age),
-    ]
-}
-
-fn failure_domain(domain: &FailureDomain) -> Vec<String> {
-    let outcome = if domain.survives_loss {
-        "quorum holds"
-    } else {
-        "no quorum"
-    };
-    vec![
-        domain.label(),
-        format!("{} of {}", domain.voters_alive, domain.voters),
-        outcome.to_owned(),
     ]
 }
 

@@ -10,7 +10,7 @@ use chronik_rules::{
     },
 };
 
-use super::{old_backups, services};
+use super::{old_backups, providers, services};
 use crate::{
     api::{
         Time,
@@ -30,11 +30,8 @@ use crate::{
         Kind, LocalServerState, PolledServerStatus, Recovery, ServerFlag, launch::data_dir::unix_ms,
     },
     services::server_list::claimed_leader,
-    snapshot::{ProviderReport, Snapshot},
+    snapshot::Snapshot,
 };
-
-/// Number of consecutive failed polls after which a seed provider that once worked makes the cluster `degraded`.
-const PROVIDER_FAILURES: u32 = 3;
 
 /// Everything that the agent has published.
 #[derive(Debug, Clone, Copy)]
@@ -140,8 +137,7 @@ impl Sources<'_> {
         let leave_obstacle = state.launch.leave_obstacle(now());
         let maintenance_end = state.turns.window().until(now());
 
-        let providers = snapshot.discovery.providers.iter();
-        let mut problems: Vec<_> = providers.filter_map(provider_problem).collect();
+        let mut problems = providers::problems(snapshot);
         for (subject, error) in &repair.unsaved {
             let message = format!("{me} cannot store {subject}: {error}");
             let fix =
@@ -503,22 +499,4 @@ fn local_server(seen: &PolledServerStatus, repair: &RepairState) -> LocalServer 
             .collect(),
         unmanaged: repair.absent.unmanaged.clone(),
     }
-}
-
-/// Describes a failing seed provider, or returns `None` if its last poll had no error. That degrades the cluster if the
-/// provider has never answered or has failed [`PROVIDER_FAILURES`] times in a row, and is only a note otherwise.
-fn provider_problem(report: &ProviderReport) -> Option<Problem> {
-    let message = format!(
-        "provider {} is failing: {}",
-        report.provider,
-        report.error.as_ref()?
-    );
-
-    let is_lasting = report.failures >= PROVIDER_FAILURES || report.answered.is_none();
-    let problem = if is_lasting {
-        Problem::new(Code::ProviderFailed, None, message)
-    } else {
-        Problem::note(Code::ProviderFailed, None, message)
-    };
-    Some(problem.with_fix("fix the cause; the provider is retried automatically"))
 }

@@ -71,14 +71,21 @@ fn failing_endpoint(endpoint: &str, hosts: &EndpointHosts, snapshot: &Snapshot) 
         list(&hosts.failing)
     );
 
+    let kinds = Vec::from_iter(hosts.failures.iter().cloned());
+    let how = if kinds.is_empty() {
+        String::new()
+    } else {
+        format!(" ({})", list(&kinds))
+    };
+
     let problem = if hosts.usable == 0 && snapshot.has_only_agents() {
-        let message = format!("{failure}, and no other live agent offers it");
+        let message = format!("{failure}{how}, and no other live agent offers it");
         Problem::new(Code::EndpointFailing, node, message)
     } else {
-        let message = format!("{failure}, so clients are not sent there");
+        let message = format!("{failure}{how}, so clients are not sent there");
         Problem::note(Code::EndpointFailing, node, message)
     };
-    problem.with_fix("start its service, or correct --endpoint or --endpoint-check")
+    problem.with_fix("start its service or read its log, or correct --endpoint or --endpoint-check")
 }
 
 fn only_host(names: &[String]) -> Option<&str> {

@@ -1,17 +1,17 @@
 //! Finds the problems of the whole cluster, and decides when advice that loses data is given.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 
 use chronik_core::{
     bootstrap::Reason,
-    membership::{Member, MemberStatus, ReservedTag, datacenter},
+    membership::{Member, ReservedTag},
     problem_code::Code,
     shared_state::verdict::{Finding, Health, MemberState},
 };
 
 use super::{
-    advice::{Advice, LastResort, Task, list, plural},
-    agent_voters, pending_recovery,
+    advice::{Advice, LastResort, Task, list},
+    agent_voters, failed_members, pending_recovery,
     problem::{Problem, first_step_for},
     situation::{Phase, Situation},
     voter_problems::{is_about_voter, scale_up},
@@ -661,40 +661,7 @@ fn is_health_in_doubt(situation: &Situation<'_>, listed: &[Problem]) -> bool {
 /// Returns the problem of a cluster that is used only for discovery: its failed agents or, if there are none, its
 /// silent seeds.
 fn gossip_problem(situation: &Situation<'_>) -> Option<Problem> {
-    let membership = situation.facts.membership;
-    let outages = datacenter::unreachable(membership);
-
-    // An agent that has restarted without its state leaves a failed member at its own address.
-    let live_addrs: BTreeSet<_> = membership.active().map(|member| member.addr).collect();
-
-    // An unreachable datacenter has one problem for all of its members.
-    let mut failed = Vec::new();
-    for member in membership.members.values() {
-        let is_in_outage =
-            datacenter::of(&member.tags).is_some_and(|name| outages.contains_key(name));
-        if member.status == MemberStatus::Failed
-            && !is_in_outage
-            && !live_addrs.contains(&member.addr)
-        {
-            failed.push(member.name.to_string());
-        }
-    }
-    failed.sort_unstable();
-
-    let Some(first) = failed.first() else {
-        return silent_seeds(situation, Code::NoContact);
-    };
-    let message = format!(
-        "{} failed: {}",
-        plural(failed.len(), "agent"),
-        list(&failed)
-    );
-    let forget =
-        format!("remove a member that is permanently gone, as in `chronik-agent forget {first}`");
-    let problem = Problem::new(Code::MemberFailed, None, message)
-        .with([Advice::On(Task::StartAgent, failed)])
-        .with_fix(forget);
-    Some(problem)
+    failed_members::problem(situation, &[]).or_else(|| silent_seeds(situation, Code::NoContact))
 }
 
 /// Returns a problem with this `code` that names the seeds, if this agent has reached none of them. The fix mentions

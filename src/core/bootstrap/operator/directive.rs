@@ -159,9 +159,12 @@ impl fmt::Display for DirectiveAction {
 }
 
 impl Directive {
-    /// Logs the operator's order. Each node does so once, when it first stores it.
+    /// Logs a `forget` command. Each node does so once, when it first stores it. The other commands are part of the
+    /// status, from which the agent logs them with the names of their hosts.
     pub(crate) fn log(&self) {
-        tracing::info!(by = %self.by, at = %self.node, "operator command: {}", self.said);
+        if matches!(self.said, DirectiveAction::Forgotten(_)) {
+            tracing::info!(by = %self.by, at = %self.node, "operator command: {}", self.said);
+        }
     }
 
     /// Computes the id of the operator's command from its content.

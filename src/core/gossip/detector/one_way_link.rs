@@ -34,7 +34,8 @@ impl OneWayDetector {
         if let Some((id, _)) = probes.answered_target() {
             let was_unreachable = self.record_ack(&id);
             if was_unreachable {
-                tracing::info!(%id, "a member is reachable again at its address");
+                let name = name_of(id, context);
+                tracing::info!(%id, name, "a member is reachable again at its address");
             }
         }
 
@@ -48,12 +49,8 @@ impl OneWayDetector {
         probes.mark_unreachable(target.id);
         let has_become_unreachable = self.record_miss(target.id);
         if has_become_unreachable {
-            let name = context
-                .members
-                .record(&target.id)
-                .map(|record| record.metadata().name.to_string());
             tracing::warn!(
-                id = %target.id, name = name.unwrap_or_default(), addr = %target.addr(),
+                id = %target.id, name = name_of(target.id, context), addr = %target.addr(),
                 "a member is sending messages, but nothing that is sent to its address arrives: start its agent with \
                  an --advertise address that others can reach, or open that port for UDP and TCP"
             );
@@ -118,6 +115,11 @@ impl OneWayDetector {
     pub(super) fn retain(&mut self, known: impl Fn(&NodeId) -> bool) {
         self.missed_probes.retain(|id, _| known(id));
     }
+}
+
+fn name_of(id: NodeId, context: &GossipContext<'_>) -> String {
+    let record = context.members.record(&id);
+    record.map_or_else(String::new, |record| record.metadata().name.to_string())
 }
 
 #[cfg(test)]

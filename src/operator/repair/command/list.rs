@@ -76,7 +76,7 @@ pub(super) async fn run(
             .iter()
             .map(|member| row(member, &response, output.terminal)),
     );
-    table::show(output, &rows)?;
+    table::show_sorted(output, rows, 0)?;
 
     for wait in &response.voters.waits {
         writeln!(output.out, "{} is waiting: {}", wait.name, wait.message)?;
