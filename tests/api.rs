@@ -4,7 +4,7 @@ pub(crate) mod bootstrap;
 mod early_polling;
 pub(crate) mod limits;
 mod polling_faults;
-mod token;
+pub(crate) mod token;
 
 use std::{
     io::{BufRead as _, BufReader, Write as _},

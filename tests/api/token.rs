@@ -13,7 +13,7 @@ use crate::support::process::{
 
 const EXIT_USAGE: i32 = 64;
 
-const TOKEN: &str = "correct-horse-battery-staple";
+pub(crate) const TOKEN: &str = "correct-horse-battery-staple";
 
 fn write_token(dir: &TestDir, mode: u32) -> String {
     let path = dir.file("token", &format!("{TOKEN}\n"));
@@ -22,7 +22,7 @@ fn write_token(dir: &TestDir, mode: u32) -> String {
 }
 
 /// Starts an agent with a token, a loopback listener and a public listener. Also returns the public listener's port.
-fn start_with_token(more: &[&str]) -> (AgentProcess, u16) {
+pub(crate) fn start_with_token(more: &[&str]) -> (AgentProcess, u16) {
     let dir = TestDir::new();
     write_token(&dir, 0o600);
     let own = [
@@ -72,6 +72,30 @@ fn non_loopback_api_requires_token_file() {
     let expected = "chronik-agent: --http 0.0.0.0:7000 is not a loopback address, so other hosts could make changes \
                     without a token: give --http-token-file FILE, or listen on 127.0.0.1:7000 or unix:PATH\n";
     assert_eq!(ended, CliOutput::failed(EXIT_USAGE, expected));
+}
+
+#[test]
+fn browser_on_another_host_gets_the_page_but_no_data() {
+    let (agent, public_port) = start_with_token(&[]);
+    let as_browser = |path: &str| {
+        send_request(
+            public_port,
+            &format!("GET {path}\nAccept: text/html,*/*\r\n"),
+        )
+    };
+
+    let page = as_browser("/ui?zone=a");
+
+    assert_eq!(page.status(), 200);
+    assert_eq!(page.body, agent.get("/ui").body);
+    for path in [
+        "/v1/hosts",
+        "/v1/status",
+        "/ui/../v1/members",
+        "/openapi.json",
+    ] {
+        assert_eq!(as_browser(path).status(), 401, "{path}");
+    }
 }
 
 #[test]

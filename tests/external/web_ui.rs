@@ -1,41 +1,32 @@
-//! Tests the web UI in a real browser, driven by `tests/external/page.py`.
+//! Tests the web UI in a real browser, driven by `page.py` and `page_scenarios.py`.
 
 use std::{path::Path, process::Command};
 
 use serde_json::{Value, json};
 
 use super::require_commands;
-use crate::support::cluster::start_trio;
+use crate::{
+    api::token::{TOKEN, start_with_token},
+    support::{
+        cluster::{start_ec2_fleet, start_trio},
+        process::AgentProcess,
+    },
+};
+
+const SCENARIOS: &str = "page_scenarios.py";
+const FLEET: [u8; 12] = [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12];
 
 #[test]
 #[ignore = "needs Chromium: tests/run --all"]
 fn web_ui_shows_failure_and_is_accessible() {
-    require_commands(&[("chromium", "chromium")]);
-    let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests");
-    let python = tests.join(".venv/bin/python");
-    assert!(
-        python.exists(),
-        "tests/.venv is missing: run tests/scripts/venv once, which creates it with python3"
-    );
-
     let agents = start_trio(&["--profile", "local"]);
     let page = format!("http://{}/ui", agents[0].http);
 
     // The script opens the first agent's page at phone and desktop widths, and kills the third agent.
-    let mut browser = Command::new(python);
-    let output = browser
-        .arg(tests.join("external/page.py"))
-        .args([page, agents[2].pid().to_string()])
-        .output()
-        .unwrap();
-    assert!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
+    let output = run_script("page.py", &[&page, &agents[2].pid().to_string()]);
 
     // It finds no accessibility violation, no error, and no width at which the page scrolls sideways.
-    let mut found: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let mut found: Value = serde_json::from_slice(&output).unwrap();
     let seen_ms = found
         .as_object_mut()
         .unwrap()
@@ -52,4 +43,84 @@ fn web_ui_shows_failure_and_is_accessible() {
         seen_ms < 5000,
         "the page showed the failure after {seen_ms} ms"
     );
+}
+
+#[test]
+#[ignore = "needs Chromium: tests/run --all"]
+fn web_ui_searches_the_hosts() {
+    run_on_fleet("search");
+}
+
+#[test]
+#[ignore = "needs Chromium: tests/run --all"]
+fn web_ui_keeps_its_filters_in_the_url() {
+    run_on_fleet("filters");
+}
+
+#[test]
+#[ignore = "needs Chromium: tests/run --all"]
+fn web_ui_is_accessible_in_both_themes_and_shows_tags_as_text() {
+    run_on_fleet("accessibility");
+}
+
+#[test]
+#[ignore = "needs Chromium: tests/run --all"]
+fn web_ui_keeps_the_focus_and_the_scroll_position_in_an_update() {
+    let agents = start_ec2_fleet(&FLEET);
+
+    let victim = agents[11].pid().to_string();
+    run_script(SCENARIOS, &["live_updates", &page_of(&agents[0]), &victim]);
+}
+
+#[test]
+#[ignore = "needs Chromium: tests/run --all"]
+fn web_ui_asks_another_host_for_the_token() {
+    let (_agent, public_port) = start_with_token(&[]);
+
+    let page = format!("http://127.0.0.1:{public_port}/ui");
+    run_script(SCENARIOS, &["token", &page, TOKEN]);
+}
+
+#[test]
+#[ignore = "needs Chromium: tests/run --all"]
+fn web_ui_says_when_its_data_is_outdated() {
+    let agent = AgentProcess::start(&[]);
+
+    run_script(
+        SCENARIOS,
+        &["stopped_agent", &page_of(&agent), &agent.pid().to_string()],
+    );
+}
+
+fn run_on_fleet(scenario: &str) {
+    let agents = start_ec2_fleet(&FLEET);
+    run_script(SCENARIOS, &[scenario, &page_of(&agents[0])]);
+}
+
+fn page_of(agent: &AgentProcess) -> String {
+    format!("http://{}/ui", agent.http)
+}
+
+/// Runs a script of this directory, asserts that it succeeds, and returns its output.
+#[track_caller]
+fn run_script(name: &str, arguments: &[&str]) -> Vec<u8> {
+    require_commands(&[("chromium", "chromium")]);
+    let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests");
+    let python = tests.join(".venv/bin/python");
+    assert!(
+        python.exists(),
+        "tests/.venv is missing: run tests/scripts/venv once, which creates it with python3"
+    );
+
+    let output = Command::new(python)
+        .arg(tests.join("external").join(name))
+        .args(arguments)
+        .output()
+        .unwrap();
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    output.stdout
 }

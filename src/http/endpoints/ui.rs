@@ -8,7 +8,24 @@ use axum::{
     response::IntoResponse,
 };
 
-const PAGE: &str = include_str!("ui.html");
+/// The scripts share one scope, and each uses only those before it.
+const PAGE: &str = concat!(
+    include_str!("ui/head.html"),
+    "<style>\n",
+    include_str!("ui/style.css"),
+    "</style>\n",
+    include_str!("ui/body.html"),
+    "<script type=\"module\">\n",
+    include_str!("ui/dom.js"),
+    include_str!("ui/format.js"),
+    include_str!("ui/filters.js"),
+    include_str!("ui/client.js"),
+    include_str!("ui/overview.js"),
+    include_str!("ui/hosts.js"),
+    include_str!("ui/agent.js"),
+    include_str!("ui/main.js"),
+    "</script>\n</body>\n</html>\n",
+);
 
 pub(crate) async fn get() -> impl IntoResponse {
     let headers: [(HeaderName, HeaderValue); 4] = [
@@ -22,7 +39,8 @@ pub(crate) async fn get() -> impl IntoResponse {
             CONTENT_SECURITY_POLICY,
             HeaderValue::from_static(
                 "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; \
-                 connect-src 'self'; img-src data:; frame-ancestors 'none'",
+                 connect-src 'self'; img-src data:; frame-ancestors 'none'; form-action 'none'; \
+                 base-uri 'none'",
             ),
         ),
     ];

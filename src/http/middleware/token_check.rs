@@ -1,11 +1,12 @@
 //! Checks the API bearer token, if one is configured. Writes require it on every listener. On listeners that other
-//! hosts can reach, reads require it too, except for the health probes, whatever their query.
+//! hosts can reach, reads require it too, except for the health probes, whatever their query, and for a browser's request
+//! for the status page, which holds no data and asks for the token itself.
 
 use axum::{
     extract::Request,
     http::{
         HeaderValue, Method, StatusCode,
-        header::{AUTHORIZATION, WWW_AUTHENTICATE},
+        header::{ACCEPT, AUTHORIZATION, WWW_AUTHENTICATE},
     },
     response::{IntoResponse, Response},
 };
@@ -18,6 +19,9 @@ use crate::{
 
 /// The health probe paths, which an orchestrator calls without a token.
 pub(crate) const PROBE_PATHS: [&str; 2] = ["/livez", "/readyz"];
+
+/// The status page, and the path that redirects to it.
+const PAGE_PATHS: [&str; 2] = ["/ui", "/"];
 
 /// Returns a 401 response if the request requires the token and lacks it, and `None` otherwise.
 pub(crate) fn reject_if_unauthorized(
@@ -53,7 +57,17 @@ fn needs_token(request: &Request, exposure: ListenerExposure) -> bool {
         return true;
     }
 
-    exposure == ListenerExposure::Exposed && !PROBE_PATHS.contains(&request.uri().path())
+    let is_probe = PROBE_PATHS.contains(&request.uri().path());
+    exposure == ListenerExposure::Exposed && !is_probe && !is_browser_opening_page(request)
+}
+
+fn is_browser_opening_page(request: &Request) -> bool {
+    let accepted = request
+        .headers()
+        .get(ACCEPT)
+        .and_then(|value| value.to_str().ok());
+    PAGE_PATHS.contains(&request.uri().path())
+        && accepted.is_some_and(|types| types.contains("text/html"))
 }
 
 /// Returns true if the request carries the token. If no token is configured, all local clients are authorised;

@@ -1,0 +1,70 @@
+// Keeps the search, the filters and the order in the URL, and applies them to the hosts.
+
+const NO_FILTERS = { q: "", state: "", zone: "", role: "", service: "" };
+
+const SORT_KEYS = {
+  state: host => STATE_ORDER.indexOf(host.health),
+  name: host => host.name,
+  role: host => ["leader", "voter", "learner", "server", "observer"].indexOf(host.role),
+  location: locationOf,
+  addr: host => host.addr ?? "",
+  remarks: describe,
+  since: host => -Date.parse(host.since) || 0,
+  version: host => host.version ?? "",
+};
+
+// `sort` names a column, after a minus sign if the order is descending.
+function readFilters() {
+  const query = new URLSearchParams(location.search);
+  const filters = {};
+  for (const name of [...Object.keys(NO_FILTERS), "sort"]) {
+    filters[name] = query.get(name) ?? "";
+  }
+  return filters;
+}
+
+function urlWith(changes) {
+  const filters = Object.entries({ ...readFilters(), ...changes });
+  const query = new URLSearchParams(filters.filter(([, value]) => value !== "")).toString();
+  return location.pathname + (query && `?${query}`);
+}
+
+const hasFilter = filters => Object.keys(NO_FILTERS).some(name => filters[name] !== "");
+
+function orderOf({ sort }) {
+  const column = sort.replace(/^-/, "");
+  if (!Object.hasOwn(SORT_KEYS, column)) return { column: "state", isDescending: false };
+  return { column, isDescending: sort.startsWith("-") };
+}
+
+function selectHosts(hosts, filters) {
+  const words = filters.q.toLowerCase().split(/\s+/).filter(Boolean);
+  const selected = hosts.filter(host => passesFilters(host, filters) && containsAll(host, words));
+
+  // The agent sends the hosts in the order of their names, which decides between equal ones.
+  const { column, isDescending } = orderOf(filters);
+  const keyOf = SORT_KEYS[column];
+  const compare = (one, other) => (typeof one === "number" ? one - other : compareText(one, other));
+  return selected.sort((one, other) => compare(keyOf(one), keyOf(other)) * (isDescending ? -1 : 1));
+}
+
+function passesFilters(host, { state, zone, role, service }) {
+  const hasState = state === "" || state === host.health || (state === "faulty" && isFaulty(host));
+  const hasRole = role === "" || role === host.role || (role === "voter" && hasVote(host));
+  const hasZone = zone === "" || zone === locationOf(host);
+  const hasService = service === "" || host.services.some(({ name }) => name === service);
+  return hasState && hasRole && hasZone && hasService;
+}
+
+function containsAll(host, words) {
+  if (words.length === 0) return true;
+
+  const tags = Object.entries(host.tags).map(([key, value]) => `${key}=${value}`);
+  const services = host.services.map(({ name, addr }) => `${name}=${addr}`);
+  const fields = [host.name, host.addr, host.role, host.health, host.version, locationOf(host), describe(host)];
+  const text = [...fields, ...tags, ...services].join(" ").toLowerCase();
+
+  // A short word would occur in some random id.
+  const isId = word => word.length >= 8 && host.id?.startsWith(word);
+  return words.every(word => text.includes(word) || isId(word));
+}
