@@ -3,7 +3,6 @@
 mod syntax;
 
 use std::{
-    collections::BTreeMap,
     env, fs,
     io::{self, ErrorKind},
     os::unix::process::CommandExt as _,
@@ -12,6 +11,8 @@ use std::{
 };
 
 use chronik_providers::text;
+
+pub(crate) use self::syntax::EnvironmentFile;
 
 pub(crate) const SYSTEM_FILE: &str = "/etc/chronik-agent/env";
 /// Linux limits one variable to 128 KiB, and by default all of them to 2 MiB.
@@ -30,14 +31,6 @@ const IDENTITIES: [&str; 7] = [
     "AZURE_STORAGE_ACCOUNT_KEY",
     "GOOGLE_APPLICATION_CREDENTIALS",
 ];
-
-/// What systemd takes from an environment file.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct EnvironmentFile {
-    pub(crate) variables: BTreeMap<String, String>,
-    /// What systemd ignores, or reads differently than it looks. No warning quotes the file, which holds secrets.
-    pub(crate) warnings: Vec<String>,
-}
 
 impl EnvironmentFile {
     pub(crate) fn parse(bytes: &[u8]) -> Self {

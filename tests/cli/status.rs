@@ -287,38 +287,6 @@ fn status_reports_a_failing_provider() {
     assert!(failing.stdout.contains("file (failing)"), "{failing:?}");
 }
 
-#[test]
-fn provider_that_finds_nobody_is_a_problem_until_it_lists_this_host() {
-    let (addrs, _) = addrs(1);
-    let dir = TestDir::new();
-    let spec = format!("provider=file path={}", dir.file("seeds", "# None yet.\n"));
-    let agent = start("first", &addrs[0], &["--retry-join", &spec]);
-
-    let empty = await_health_and_problems(&agent, "degraded", &["provider_empty"]);
-    assert_eq!(empty.code, EXIT_DEGRADED, "{empty:?}");
-    assert!(
-        empty.stdout.contains(&format!("`{spec}` finds no host")),
-        "{empty:?}"
-    );
-
-    dir.file("seeds", &addrs[0]);
-    await_health_and_problems(&agent, "healthy", &[]);
-}
-
-#[test]
-fn provider_that_finds_nobody_is_only_a_note_if_no_seed_is_needed() {
-    let (addrs, _) = addrs(2);
-    let dir = TestDir::new();
-    let spec = format!("provider=file path={}", dir.file("seeds", "# None yet.\n"));
-
-    let single = AgentProcess::start(&["--retry-join", &spec, "--bootstrap-expect=1"]);
-    let contacted = start("contacted", &addrs[0], &["--retry-join", &spec]);
-    let _caller = start("caller", &addrs[1], &["--join", &addrs[0]]);
-
-    await_health_and_problems(&single, "healthy", &["provider_empty"]);
-    await_health_and_problems(&contacted, "healthy", &["provider_empty"]);
-}
-
 /// Two single-node clusters meet. `status` offers a command to keep either, and running one ends the conflict.
 #[test]
 fn status_names_both_clusters_of_a_split_brain() {

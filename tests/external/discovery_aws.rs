@@ -215,3 +215,41 @@ fn mistyped_provider_key_gets_suggestion_before_startup() {
     let expected = "chronik-agent: --retry-join number 1: unknown key `tag_kye` for provider=aws; did you mean `tag_key`?\n";
     assert_eq!(output, CliOutput::failed(USAGE_ERROR, expected));
 }
+
+/// The only instance has the tag `chronik=server`, so the right spec finds nothing but the agent's own host.
+#[test]
+#[ignore = "needs moto: tests/run --all"]
+fn mistyped_tag_is_a_problem_and_the_right_one_is_none() {
+    let moto = Moto::start();
+    let (addrs, _) = addrs(1);
+    moto.fill("servers", &[&addrs[0]]);
+    let spec = |value: &str| {
+        format!(
+            "provider=aws tag_key=chronik tag_value={value} region=us-east-1 endpoint={} access_key_id=any \
+             secret_access_key=hunter2",
+            moto.url
+        )
+    };
+    let status_with = |value: &str| {
+        let agent = start("a", &addrs[0], &["--retry-join", &spec(value)]);
+        poll_until(60 * SECOND, || {
+            let provider = provider_status(&agent);
+            provider["answered"]
+                .is_string()
+                .then_some(())
+                .ok_or_else(|| provider.to_string())
+        });
+        run(["status", &agent.http_flag()])
+    };
+
+    let mistyped = status_with("Server");
+    assert!(mistyped.stdout.starts_with("DEGRADED"), "{mistyped:?}");
+    for part in ["tag_value=Server", "finds no host", "case-sensitive"] {
+        assert!(mistyped.stdout.contains(part), "{mistyped:?}");
+    }
+    assert!(!mistyped.stdout.contains("hunter2"), "{mistyped:?}");
+
+    assert_eq!(run(["discover", &spec("server")]).code, 0);
+    let corrected = status_with("server");
+    assert!(corrected.stdout.starts_with("HEALTHY"), "{corrected:?}");
+}

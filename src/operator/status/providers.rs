@@ -34,8 +34,8 @@ fn failing(report: &ProviderReport) -> Option<Problem> {
 
 /// Describes a provider that lists no host at all. One that lists only this host works, and the agent is the first.
 ///
-/// This is only a note if the agent is meant to be alone, or has had other seeds or contact, as when its group has
-/// shrunk to nothing for the night.
+/// This is only a note if the agent has other seeds or has had contact, as when its group has shrunk to nothing for
+/// the night.
 fn empty(report: &ProviderReport, snapshot: &Snapshot) -> Option<Problem> {
     if report.answered.is_none() || !report.addrs.is_empty() {
         return None;
@@ -43,13 +43,9 @@ fn empty(report: &ProviderReport, snapshot: &Snapshot) -> Option<Problem> {
 
     let mut reports = snapshot.discovery.providers.iter();
     let has_seeds = reports.any(|other| !other.addrs.is_empty());
-    let expects_nobody = snapshot
-        .quorum
-        .expect
-        .is_some_and(|expect| u16::from(expect) == 1);
 
     let message = format!("`{}` finds no host, not even this one", report.spec);
-    let problem = if snapshot.joined || has_seeds || expects_nobody {
+    let problem = if snapshot.joined || has_seeds {
         Problem::note(Code::ProviderEmpty, None, message)
     } else {
         Problem::new(Code::ProviderEmpty, None, message)
@@ -62,12 +58,62 @@ fn empty_fix(provider: &str) -> String {
         "aws" => {
             "the tag, which is case-sensitive, and the region; a new instance can take a minute to be listed"
         }
-        "dns" | "srv" => "the name and its records",
-        "exec" => "what the command prints",
-        "file" => "the file's content",
         "k8s" => "the namespace and the label selector",
         "mdns" => "that a responder such as Avahi announces the service",
         _ => "the filters; a new host can take a minute to be listed",
     };
     format!("check {what}; `chronik-agent discover SPEC` tries out another --retry-join")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::http::fixture;
+
+    #[test]
+    fn empty_provider_degrades_only_an_agent_without_seeds_or_contact() {
+        let seed = ["10.0.0.1:7946"];
+        for (lists, has_joined, expected) in [
+            (vec![&[][..]], false, vec![true]),
+            (vec![&[][..]], true, vec![false]),
+            (vec![&[][..], &seed], false, vec![false]),
+            (vec![&seed[..]], false, vec![]),
+            (vec![], false, vec![]),
+        ] {
+            let problems = problems(&snapshot(&lists, has_joined));
+
+            let degrades = Vec::from_iter(problems.iter().map(|problem| problem.degrades));
+            assert_eq!(degrades, expected, "{lists:?}, {has_joined}");
+            assert!(
+                problems
+                    .iter()
+                    .all(|problem| problem.code == Code::ProviderEmpty)
+            );
+        }
+    }
+
+    #[test]
+    fn provider_that_has_not_answered_yet_is_no_problem() {
+        let mut snapshot = snapshot(&[&[]], false);
+        Arc::make_mut(&mut snapshot.discovery).providers[0].answered = None;
+
+        assert_eq!(problems(&snapshot), []);
+    }
+
+    /// Returns a snapshot with one working provider for each list of addresses.
+    fn snapshot(lists: &[&[&str]], has_joined: bool) -> Snapshot {
+        let mut snapshot = fixture::snapshot(1);
+        let template = snapshot.discovery.providers[0].clone();
+        let report = |list: &&[&str]| ProviderReport {
+            addrs: list.iter().map(|addr| addr.parse().unwrap()).collect(),
+            error: None,
+            ..template.clone()
+        };
+
+        Arc::make_mut(&mut snapshot.discovery).providers = lists.iter().map(report).collect();
+        snapshot.joined = has_joined;
+        snapshot
+    }
 }
