@@ -4,6 +4,10 @@ use crate::snapshot::Snapshot;
 
 /// Logs the commands that are new since `before`.
 pub(super) fn log_new(before: &Snapshot, after: &Snapshot) {
+    if before.founding.words == after.founding.words {
+        return;
+    }
+
     for directive in &after.founding.words {
         if before.founding.words.contains(directive) {
             continue;

@@ -31,6 +31,12 @@ pub(super) fn note(situation: &Situation<'_>, listed: &[Problem]) -> Option<Prob
 /// Returns one problem for all failed agents, apart from the voters and the hosts that `listed` names.
 pub(super) fn problem(situation: &Situation<'_>, listed: &[Problem]) -> Option<Problem> {
     let membership = situation.facts.membership;
+    let is_failed = |member: &Member| member.status == MemberStatus::Failed;
+    // The status is computed for every snapshot, and usually nothing has failed.
+    if !membership.members.values().any(is_failed) {
+        return None;
+    }
+
     let outages = datacenter::unreachable(membership);
     // An agent that has restarted without its state leaves a failed member at its own address.
     let live_addrs: BTreeSet<_> = membership.active().map(|member| member.addr).collect();
@@ -49,7 +55,7 @@ pub(super) fn problem(situation: &Situation<'_>, listed: &[Problem]) -> Option<P
     let mut failed: Vec<String> = membership
         .members
         .values()
-        .filter(|member| member.status == MemberStatus::Failed)
+        .filter(|member| is_failed(member))
         .filter(|member| !live_addrs.contains(&member.addr) && !is_reported(member))
         .map(|member| member.name.to_string())
         .collect();

@@ -45,6 +45,10 @@ fn coverage_table() -> Vec<(&'static str, MessageCoverage)> {
         ("the cluster keeps its {} voters", succeeded()),
         ("Fix what `chronik-agent discovery` shows", Informational),
         (
+            "finds no host; `chronik-agent status` has the fix",
+            Informational,
+        ),
+        (
             "`chronik-agent discover SPEC` tries out another",
             Test("mistyped_tag_is_a_problem_and_the_right_one_is_none"),
         ),
