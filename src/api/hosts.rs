@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     Time, VersionedMember,
     bootstrap::ServerState,
-    status::{ClusterStatus, ServerSummary, VoterStatus},
+    status::{ClusterStatus, Health, ServerSummary, VoterStatus},
 };
 
 /// The response to `GET /v1/hosts`.
@@ -44,7 +44,9 @@ pub(crate) struct Host {
     pub(crate) addr: Option<SocketAddr>,
     /// The status of the host's agent; null if the responding agent has not seen the host.
     pub(crate) status: Option<MemberStatus>,
-    /// The time at which that status began.
+    /// The state of the host's server.
+    pub(crate) server: ServerSummary,
+    /// The time at which the state in `health` began; null if that is not known.
     pub(crate) since: Option<Time>,
     /// The host's part in the cluster.
     pub(crate) role: HostRole,
@@ -125,11 +127,18 @@ pub(crate) enum ServiceState {
     Unchecked,
     /// The host is drained.
     Draining,
-    /// The host's agent has failed or left.
+    /// The host's server does not work, so clients are not sent to any of its endpoints.
+    Down,
+    /// The host's agent has failed or left, and no server is known to run there.
     Unknown,
 }
 
 impl Hosts {
+    pub(crate) fn faulty(&self) -> impl Iterator<Item = &Host> {
+        let hosts = self.hosts.iter();
+        hosts.filter(|host| host.health >= HostHealth::Warning)
+    }
+
     pub(crate) fn get(&self, id: NodeId) -> Option<&Host> {
         self.hosts.iter().find(|host| host.id == Some(id))
     }
@@ -198,6 +207,7 @@ impl Host {
             is_local: member.myself,
             addr: Some(member.addr),
             status: Some(member.status),
+            server: ServerSummary::Unknown,
             since: Some(member.since),
             role: match member.role {
                 Role::Server => HostRole::Server,
@@ -242,6 +252,7 @@ impl Host {
             is_local: false,
             addr: None,
             status: None,
+            server: ServerSummary::Unknown,
             since: voter.down_since,
             role: HostRole::Voter,
             health: HostHealth::Failed,
@@ -290,14 +301,13 @@ impl Host {
         if !status.view.agents_only {
             self.add_server(voter.server_summary());
         }
+        self.since = voter.down_since.or(self.since);
     }
 
     /// Adds the state of the server. That of the status replaces the one from gossip.
     fn add_server(&mut self, server: ServerSummary) {
         let health = match server {
             ServerSummary::Unknown => return,
-            // It is worth a remark only that a server has outlived its agent.
-            ServerSummary::Up if self.is_active() => return,
             ServerSummary::Up => HostHealth::Ok,
             ServerSummary::Unverified | ServerSummary::Behind | ServerSummary::NotStarted => {
                 HostHealth::Warning
@@ -307,10 +317,37 @@ impl Host {
             }
         };
 
+        // It is worth a remark that a server is up only if it has outlived its agent.
+        if server == ServerSummary::Up && self.is_active() {
+            // The agent on the server's own host is the first to notice a crash.
+            if self.server == ServerSummary::Unknown {
+                self.server = server;
+            }
+            return;
+        }
+
         let describe = |server: ServerSummary| format!("server {}", server.words());
-        self.remarks
-            .retain(|remark| *remark != describe(ServerSummary::Down));
+        let replaced = describe(self.server);
+        self.remarks.retain(|remark| *remark != replaced);
         self.remark(health, &describe(server));
+        self.server = server;
+
+        for service in &mut self.services {
+            service.state = match service.state {
+                ServiceState::Unknown if server.is_running() => ServiceState::Unchecked,
+                ServiceState::Unchecked | ServiceState::Passing | ServiceState::Unknown
+                    if !server.is_running() =>
+                {
+                    ServiceState::Down
+                }
+                state @ (ServiceState::Passing
+                | ServiceState::Failing
+                | ServiceState::Unchecked
+                | ServiceState::Draining
+                | ServiceState::Down
+                | ServiceState::Unknown) => state,
+            };
+        }
     }
 
     /// Marks a host that nothing else shows to be faulty, although a problem of the status is about it.
@@ -318,7 +355,8 @@ impl Host {
         // A problem has only a name, which a reinstalled host shares with the voter that it was.
         let mut voters = status.voters.iter();
         let is_namesake = voters.any(|voter| voter.name == self.name && voter.id != self.id);
-        if self.health >= HostHealth::Left || is_namesake {
+        // While a cluster forms, its problems say what this host waits for, which is not its fault.
+        if self.health >= HostHealth::Left || is_namesake || status.health == Health::Forming {
             return;
         }
 
@@ -327,12 +365,16 @@ impl Host {
             .iter()
             .find(|problem| problem.degrades && problem.node.as_ref() == Some(&self.name));
         if let Some(problem) = problem {
-            self.remark(HostHealth::Warning, &problem.code.replace('_', " "));
+            self.remark(HostHealth::Warning, &format!("problem {}", problem.code));
         }
     }
 
     fn remark(&mut self, health: HostHealth, words: &str) {
-        self.health = self.health.max(health);
+        // Gossip says only since when the agent has had its status.
+        if health > self.health {
+            self.health = health;
+            self.since = None;
+        }
         self.remarks.push(words.to_owned());
     }
 

@@ -55,7 +55,7 @@ pub(crate) struct ClusterStatus {
 /// The size of the gossip pool.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct AgentCounts {
-    /// The number of agents in the gossip member list, without those that left.
+    /// The number of agents in the gossip member list, without those that left, or whose address a new agent has taken.
     pub(crate) agents: usize,
     /// The number of agents that are alive.
     pub(crate) agents_alive: usize,
@@ -101,15 +101,24 @@ pub(crate) struct VoterStatus {
 }
 
 /// The state and the progress of a voter's server, in the words of the commands and the status page.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
 pub(crate) enum ServerSummary {
+    /// The server runs.
     Up,
+    /// The server runs, but nothing confirms that it replicates.
     Unverified,
+    /// The server lags behind the leader.
     Behind,
+    /// The server responds, but does not replicate.
     Stalled,
+    /// The server has not started yet.
     NotStarted,
+    /// The server does not respond.
     Down,
+    /// The server has lost its data.
     DataLost,
+    /// There is no server, or nothing is known about it.
     Unknown,
 }
 
@@ -132,6 +141,10 @@ impl VoterStatus {
 }
 
 impl ServerSummary {
+    pub(crate) fn is_running(self) -> bool {
+        matches!(self, Self::Up | Self::Unverified | Self::Behind)
+    }
+
     pub(crate) fn words(self) -> &'static str {
         match self {
             Self::Up => "up",

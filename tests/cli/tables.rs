@@ -5,7 +5,7 @@ use std::process::Command;
 use crate::{
     api::bootstrap::wait_until,
     support::{
-        cluster::{ec2_name, start_ec2_fleet},
+        cluster::{addrs, ec2_name, start, start_ec2_fleet},
         process::{AgentProcess, CliOutput, run},
     },
 };
@@ -107,6 +107,31 @@ fn failed_host_without_a_vote_is_named_and_degrades_nothing() {
     let status = run(["status", &agents[0].http_flag()]);
     assert_eq!(status.code, 0, "{status:?}");
     assert!(status.stdout.contains(&note), "{status:?}");
+
+    let shown = on_terminal(&agents[0], 120, "status");
+    let faulty = format!("Faulty hosts: {}, {}.", ec2_name(9), ec2_name(10));
+    assert_eq!(shown.lines().nth(1), Some(faulty.as_str()), "{shown}");
+}
+
+#[test]
+fn host_that_restarts_without_its_state_has_failed_nowhere() {
+    let (addrs, _) = addrs(2);
+    let watcher = start("watcher", &addrs[0], &[]);
+    let mut old = start("web", &addrs[1], &["--join", &addrs[0]]);
+    wait_until(&watcher, "/v1/status", |status| status["agents_alive"] == 2);
+
+    old.kill();
+    wait_until(&watcher, "/v1/status", |status| status["agents_alive"] == 1);
+    let _new = start("web", &addrs[1], &["--join", &addrs[0]]);
+
+    let status = wait_until(&watcher, "/v1/status", |status| status["agents_alive"] == 2);
+    assert_eq!(status["agents"], 2, "{status}");
+    assert_eq!(status["health"], "healthy", "{status}");
+    let members = on_terminal(&watcher, 120, "members");
+    assert!(
+        !members.lines().next().unwrap().contains("failed"),
+        "{members}"
+    );
 }
 
 #[test]

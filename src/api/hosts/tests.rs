@@ -125,6 +125,32 @@ fn voter_is_described_by_the_status_too() {
 }
 
 #[test]
+fn services_follow_the_server_and_not_its_agent() {
+    let members = [member(1, json!({})), member(2, json!({"status": "failed"}))];
+    let voters = json!([voter(1, json!({"server": "down"})), voter(2, json!({}))]);
+
+    let hosts = describe(&members, &voters, &json!([]));
+
+    assert_eq!(hosts[0].services[0].state, ServiceState::Down);
+    assert_eq!(hosts[1].services[0].state, ServiceState::Unchecked);
+}
+
+#[test]
+fn time_is_that_of_the_fault_or_unknown() {
+    let down_since = "2026-01-02T00:00:00Z";
+    let members = [member(1, json!({})), member(2, json!({"draining": true}))];
+    let voters = json!([voter(
+        1,
+        json!({"server": "down", "down_since": down_since})
+    )]);
+
+    let hosts = describe(&members, &voters, &json!([]));
+
+    assert_eq!(hosts[0].since, Some(Time(down_since.parse().unwrap())));
+    assert_eq!(hosts[1].since, None);
+}
+
+#[test]
 fn voter_that_gossip_does_not_know_is_listed_as_failed() {
     let voters = json!([voter(2, json!({"agent": null, "server": "unknown"}))]);
 
@@ -164,7 +190,7 @@ fn problem_marks_its_host_but_a_note_does_not() {
         &problems,
     );
 
-    assert_eq!(hosts[0].summary(), "alive, certificate expired");
+    assert_eq!(hosts[0].summary(), "alive, problem certificate_expired");
     assert_eq!(
         [hosts[0].health, hosts[1].health],
         [HostHealth::Warning, HostHealth::Ok]

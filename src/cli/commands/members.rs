@@ -1,6 +1,9 @@
 //! Implements `members`, which lists the members as a table, tab-separated lines, JSON or a custom template.
 
-use std::{collections::BTreeMap, io};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+};
 
 use chronik_core::{
     escape::shown,
@@ -17,7 +20,7 @@ use clap::{
 use crate::{
     api::{
         self, VersionedMember,
-        hosts::{Host, Hosts},
+        hosts::{Host, HostHealth, Hosts},
     },
     cli::{
         client::{Client, RawApiResponse, with_query},
@@ -168,10 +171,18 @@ fn print_fitted_table(
         return writeln!(output.out, "No member matches.");
     }
 
-    let plain: Vec<_> = members
-        .iter()
-        .map(|versioned| versioned.member.clone())
+    // A failed member whose address a new agent has taken counts as having left.
+    let described = hosts.iter().flat_map(|hosts| &hosts.hosts);
+    let departed: BTreeSet<_> = described
+        .filter(|host| host.health == HostHealth::Left)
+        .map(|host| host.id)
         .collect();
+    let mut plain = Vec::from_iter(members.iter().map(|versioned| versioned.member.clone()));
+    for member in &mut plain {
+        if departed.contains(&Some(member.id)) {
+            member.status = MemberStatus::Left;
+        }
+    }
     writeln!(output.out, "{}\n", summary::members(&plain))?;
 
     let mut rows = wide_rows(members, hosts, output.terminal);
@@ -181,37 +192,18 @@ fn print_fitted_table(
     }
 
     for title in WIDE_ONLY_COLUMNS {
-        remove_column(&mut rows, title);
+        table::remove_column(&mut rows, title);
     }
-    if output.terminal {
-        remove_columns_beyond(width, &mut rows);
+    table::omit_to_fit(output, &mut rows, &OPTIONAL_COLUMNS);
+    // Each member still gets one row if even the address does not fit beside a long name.
+    if output.terminal && table::least_width(&rows) > width {
+        table::remove_column(&mut rows, "ADDR");
     }
     table::show_sorted(output, rows, NAME_COLUMN)?;
     writeln!(
         output.out,
         "\n* this agent. Ids, endpoints and tags: --format wide"
     )
-}
-
-fn remove_columns_beyond(width: usize, rows: &mut [Vec<String>]) {
-    for title in OPTIONAL_COLUMNS {
-        if table::least_width(rows) + ROOM_FOR_REMARKS > width {
-            remove_column(rows, title);
-        }
-    }
-    for title in LAST_OPTIONAL_COLUMNS {
-        if table::least_width(rows) > width {
-            remove_column(rows, title);
-        }
-    }
-}
-
-fn remove_column(rows: &mut [Vec<String>], title: &str) {
-    if let Some(column) = rows[0].iter().position(|cell| cell == title) {
-        for row in rows {
-            row.remove(column);
-        }
-    }
 }
 
 /// Renders the template once per member. An undefined field is an error, because an empty value could make a script
@@ -239,14 +231,10 @@ const NAME_COLUMN: usize = 1;
 /// The columns that are shown only if all of them fit.
 const WIDE_ONLY_COLUMNS: [&str; 3] = ["ENDPOINTS", "TAGS", "ID"];
 /// The columns that a narrow terminal then omits, in this order.
-const OPTIONAL_COLUMNS: [&str; 3] = ["RTT", "FOR", "VERSION"];
-/// The width that those columns must leave, so that a cell of several words does not wrap after each.
-const ROOM_FOR_REMARKS: usize = 10;
-/// The columns that it omits only if even single words do not fit, so that each member still has one row.
-const LAST_OPTIONAL_COLUMNS: [&str; 2] = ["ROLE", "ADDR"];
+const OPTIONAL_COLUMNS: [&str; 4] = ["RTT", "FOR", "VERSION", "ROLE"];
 
 /// Returns the heading and one row per member, with all columns. `*` marks this agent, and `FOR` is the time for which
-/// the member has had its status.
+/// the member has had its status. On a terminal, that includes the remarks, whose time may be unknown.
 fn wide_rows(
     members: &[VersionedMember],
     hosts: Option<&Hosts>,
@@ -279,6 +267,11 @@ fn wide_rows(
             Some(host) if host.status == Some(member.status) => Host::clone(host),
             Some(_) | None => Host::of_member(versioned),
         };
+        let since = if is_terminal {
+            host.since
+        } else {
+            Some(member.since)
+        };
         let mark = if member.myself { "*" } else { "" }.to_owned();
         let rtt = member
             .rtt_s
@@ -288,7 +281,7 @@ fn wide_rows(
             name,
             addr,
             host.summary(),
-            age(member.since),
+            since.map_or_else(|| "-".to_owned(), age),
             rtt,
             host.role.word().to_owned(),
             endpoints,

@@ -83,20 +83,31 @@ fn describe_missing_voters(missing: &[UnavailableVoter]) -> String {
 
 /// Says how to bring the missing voters back, which depends on whether their agents are running.
 fn restart_advice(missing: &[UnavailableVoter]) -> String {
-    let hosts: Vec<&str> = missing.iter().map(|voter| voter.name.as_str()).collect();
-    let hosts = hosts.join(", ");
     let has_agent =
-        |voter: &UnavailableVoter| voter.status.is_some_and(|status| status.is_active());
+        |voter: &&UnavailableVoter| voter.status.is_some_and(|status| status.is_active());
+    let (with_agent, without_agent): (Vec<_>, Vec<_>) = missing.iter().partition(has_agent);
+    let names = |voters: &[&UnavailableVoter]| {
+        Vec::from_iter(voters.iter().map(|voter| voter.name.as_str())).join(", ")
+    };
 
-    if missing.iter().all(has_agent) {
-        format!("Start the server on {hosts}, or restart it if it is already running.")
-    } else if kubernetes::is_in_pod() {
-        "Run `chronik-agent status` for the fix.".to_owned()
-    } else {
-        format!(
-            "Run `systemctl start chronik-agent` on {hosts}; `chronik-agent status` shows any further step."
-        )
+    let mut steps = Vec::new();
+    if !with_agent.is_empty() {
+        let hosts = names(&with_agent);
+        steps.push(format!(
+            "Start the server on {hosts}, or restart it if it is already running."
+        ));
     }
+    if !without_agent.is_empty() {
+        let hosts = names(&without_agent);
+        steps.push(if kubernetes::is_in_pod() {
+            "Run `chronik-agent status` for the fix.".to_owned()
+        } else {
+            format!(
+                "Run `systemctl start chronik-agent` on {hosts}; `chronik-agent status` shows any further step."
+            )
+        });
+    }
+    steps.join(" ")
 }
 
 /// Describes a missing voter's status and how long it has been missing.
@@ -275,6 +286,22 @@ mod tests {
             summary.ends_with(" Start the server on n2, or restart it if it is already running."),
             "{summary}"
         );
+    }
+
+    #[test]
+    fn quorum_summary_suggests_starting_no_agent_that_is_alive() {
+        let voter_with_live_agent = UnavailableVoter {
+            status: Some(MemberStatus::Alive),
+            ..voter_that_left("n3")
+        };
+
+        let summary = quorum(&Quorum {
+            missing: vec![voter_that_left("n2"), voter_with_live_agent],
+            ..lost_quorum_with_one_of_three_alive()
+        });
+
+        assert!(summary.contains("Start the server on n3, or"), "{summary}");
+        assert!(summary.contains("chronik-agent` on n2; "), "{summary}");
     }
 
     #[test]

@@ -13,6 +13,8 @@ use crate::api::Time;
 /// The width assumed if the terminal does not report one.
 const DEFAULT_WIDTH: u16 = 80;
 const COLUMN_GAP: u16 = 2;
+/// A column of several words is hard to read if it is narrower than this.
+const READABLE_WIDTH: usize = 28;
 
 /// Writes rows with aligned columns, separated by two spaces.
 pub(crate) fn write(out: &mut dyn Write, rows: &[Vec<String>]) -> io::Result<()> {
@@ -69,6 +71,37 @@ pub(crate) fn natural_width(rows: &[Vec<String>]) -> usize {
         .map(|line| line.chars().count())
         .max()
         .unwrap_or(0)
+}
+
+/// On a terminal, removes these columns in turn until the others fit without much wrapping. Returns true if it has
+/// removed any.
+pub(crate) fn omit_to_fit(output: &Output<'_>, rows: &mut [Vec<String>], titles: &[&str]) -> bool {
+    let mut has_omitted = false;
+    for title in titles {
+        if output.terminal && readable_width(rows) > usize::from(width()) {
+            remove_column(rows, title);
+            has_omitted = true;
+        }
+    }
+    has_omitted
+}
+
+pub(crate) fn remove_column(rows: &mut [Vec<String>], title: &str) {
+    if let Some(column) = rows[0].iter().position(|cell| cell == title) {
+        for row in rows {
+            row.remove(column);
+        }
+    }
+}
+
+fn readable_width(rows: &[Vec<String>]) -> usize {
+    let mut total = 0;
+    for (column, least) in least_column_widths(rows).into_iter().enumerate() {
+        let cells = rows.iter().filter_map(|row| row.get(column));
+        let longest = cells.map(|cell| cell.chars().count()).max().unwrap_or(0);
+        total += usize::from(least).max(longest.min(READABLE_WIDTH) + usize::from(COLUMN_GAP));
+    }
+    total.saturating_sub(usize::from(COLUMN_GAP))
 }
 
 /// Returns the width of the table if every cell wraps as much as it can.

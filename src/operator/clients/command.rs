@@ -176,6 +176,9 @@ fn print_table(
     for server in servers {
         rows.push(row(server, hosts, output.terminal)[..columns].to_vec());
     }
+    if columns == NARROW_COLUMNS {
+        table::omit_to_fit(output, &mut rows, &["IP", "ROLE"]);
+    }
     table::show_sorted(output, rows, 0)
 }
 

@@ -4,13 +4,13 @@ use std::{cell::Cell, io, path::Path, time::Duration};
 
 use chronik_core::escape::shown;
 use chronik_core::mode::VoterSource;
-use chronik_rules::status::Code;
+use chronik_rules::status::{Code, list};
 use clap::Args;
 
 use crate::{
     api::{
         backup::BackupStatus,
-        hosts::agent_word,
+        hosts::{Hosts, agent_word},
         status::{
             ClusterStatus, Health, ProviderStatus, ServerSummary, StatusProblem, VoterStatus,
         },
@@ -157,9 +157,10 @@ async fn query(args: &StatusArgs, output: &mut Output<'_>) -> Result<Completion,
     }
 
     let degraded = Cell::new(false);
-    let show = |client: &Client, response: &RawApiResponse, output: &mut Output<'_>| {
+    let show = async |client: &Client, response: &RawApiResponse, output: &mut Output<'_>| {
         let status: ClusterStatus = client.parse(PATH, response)?;
-        print(&status, output)?;
+        let hosts = client.hosts_for(output.terminal).await;
+        print(&status, hosts.as_ref(), output)?;
         degraded.set(status.health == Health::Degraded);
         Ok(match status.health {
             Health::Healthy | Health::Degraded => Outcome::Done,
@@ -168,7 +169,7 @@ async fn query(args: &StatusArgs, output: &mut Output<'_>) -> Result<Completion,
         })
     };
 
-    match args.view.run(PATH, args.format, output, show).await {
+    match args.view.run_async(PATH, args.format, output, show).await {
         Err(CliError::Client(error)) => Err(error
             .explain_missing_route("upgrade it, or use `chronik-agent quorum`")
             .into()),
@@ -208,7 +209,7 @@ fn lacks_evidence(status: &ClusterStatus) -> bool {
 }
 
 /// Prints the summary, the overview, the tables of voters and locations, and the problems.
-fn print(status: &ClusterStatus, output: &mut Output<'_>) -> io::Result<()> {
+fn print(status: &ClusterStatus, hosts: Option<&Hosts>, output: &mut Output<'_>) -> io::Result<()> {
     let health = match status.health {
         Health::Healthy => "HEALTHY",
         Health::Degraded => "DEGRADED",
@@ -216,6 +217,11 @@ fn print(status: &ClusterStatus, output: &mut Output<'_>) -> io::Result<()> {
         Health::Unavailable => "UNAVAILABLE",
     };
     writeln!(output.out, "{health}: {}", shown(&status.summary))?;
+    let faulty = hosts.into_iter().flat_map(Hosts::faulty);
+    let faulty: Vec<String> = faulty.map(|host| host.name.clone()).collect();
+    if !faulty.is_empty() {
+        writeln!(output.out, "Faulty hosts: {}.", shown(&list(&faulty)))?;
+    }
     if let Some(reason) = &status.view.partial_reason {
         writeln!(output.out, "This view is partial: {}.", shown(reason))?;
     }

@@ -1,6 +1,10 @@
 //! Collects the facts for the core's status function, and converts its result to the API's form.
 
-use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    time::Duration,
+};
 
 use chronik_core::membership::{Member, MemberStatus, ReservedTag};
 use chronik_rules::{
@@ -278,7 +282,6 @@ impl Sources<'_> {
             .current
             .as_ref()
             .and_then(|(verdict, _)| snapshot.membership.members.get(&verdict.author));
-        let members = || snapshot.membership.members.values();
 
         let providers = snapshot
             .discovery
@@ -337,14 +340,35 @@ impl Sources<'_> {
                 .link
                 .as_ref()
                 .map(|link| self.backup_status(link)),
-            counts: AgentCounts {
-                agents: members()
-                    .filter(|member| member.status != MemberStatus::Left)
-                    .count(),
-                agents_alive: members().filter(|member| member.status.is_active()).count(),
-            },
+            counts: self.agent_counts(status),
             discovery: providers.collect(),
             problems: problems.collect(),
+        }
+    }
+
+    fn agent_counts(self, status: &Status) -> AgentCounts {
+        let membership = &self.snapshot.membership;
+        let agents_alive = membership.active().count();
+
+        let members = membership.members.values();
+        let mut failed: Vec<_> = members
+            .filter(|member| member.status == MemberStatus::Failed)
+            .collect();
+        // An agent that has restarted without its state leaves a failed member at its own address.
+        if !failed.is_empty() {
+            let live_addrs: BTreeSet<_> = membership.active().map(|member| member.addr).collect();
+            let has_vote = |member: &Member| {
+                status
+                    .voters
+                    .iter()
+                    .any(|voter| voter.id == Some(member.id))
+            };
+            failed.retain(|member| !live_addrs.contains(&member.addr) || has_vote(member));
+        }
+
+        AgentCounts {
+            agents: agents_alive + failed.len(),
+            agents_alive,
         }
     }
 

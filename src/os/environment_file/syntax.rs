@@ -72,8 +72,7 @@ impl Parser<'_> {
         let comment = self.take_while(|byte| !is_line_end(byte));
 
         let next_line = self.rest.strip_prefix(b"\n").unwrap_or_default();
-        let hides_assignment = next_line.first().is_some_and(u8::is_ascii_alphabetic);
-        if comment.ends_with(b"\\") && hides_assignment {
+        if comment.ends_with(b"\\") && begins_with_assignment(next_line) {
             let text = "before version 254, systemd ignores the next line: remove the backslash after the comment";
             self.warn(self.line, text);
         }
@@ -172,6 +171,11 @@ impl Parser<'_> {
         let mut trimmed_len = 0;
         while let Some(byte) = self.next_if(|byte| !is_line_end(byte)) {
             if byte == b'\\' {
+                if begins_with_assignment(self.rest.strip_prefix(b"\n").unwrap_or_default()) {
+                    let text = "the backslash makes the next line part of this value: remove it, or quote the value";
+                    self.warn(self.line, text);
+                }
+
                 // An escaped line end continues the line.
                 let escaped = self.next_if(|_| true);
                 value.extend(escaped.filter(|escaped| !is_line_end(*escaped)));
@@ -225,6 +229,13 @@ impl Parser<'_> {
 fn is_valid_name(name: &str) -> bool {
     let is_allowed = |char: char| char.is_ascii_alphanumeric() || char == '_';
     name.chars().all(is_allowed) && !name.starts_with(|char: char| char.is_ascii_digit())
+}
+
+fn begins_with_assignment(text: &[u8]) -> bool {
+    let is_in_name =
+        |byte: &&u8| byte.is_ascii_uppercase() || byte.is_ascii_digit() || **byte == b'_';
+    let length = text.iter().take_while(is_in_name).count();
+    length > 0 && text.get(length) == Some(&b'=')
 }
 
 fn is_line_end(byte: u8) -> bool {
@@ -334,6 +345,10 @@ mod tests {
     fn text_that_systemd_reads_differently_than_it_looks_has_a_warning() {
         for (text, expected) in [
             ("A=1\nB='x\nC=3\n", "line 2: the quote is not closed"),
+            (
+                "A=a\\\nB=b\n",
+                "line 1: the backslash makes the next line part of this value",
+            ),
             (
                 "A=1\nA=2\n",
                 "line 2: this replaces the value of A in line 1",

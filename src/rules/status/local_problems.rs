@@ -57,7 +57,14 @@ pub(super) fn local_problems(situation: &Situation<'_>, listed: &[Problem]) -> V
     }
 
     let standalone = facts.standalone.iter().filter(|problem| is_new(problem));
-    problems.extend(standalone.cloned());
+    for problem in standalone {
+        // A provider that finds nobody is the cause of the other problems of a lone agent.
+        let is_first = problem.code == Code::ProviderEmpty;
+        problems.push(Problem {
+            is_first,
+            ..problem.clone()
+        });
+    }
     problems
 }
 

@@ -19,7 +19,7 @@ pub struct Problem {
     pub advice: Vec<Advice>,
     /// What the agents will do by themselves.
     pub next: Option<NextStep>,
-    /// True if its advice must be followed before that for a lost quorum.
+    /// True if its advice must be followed before any other, such as that for a lost quorum.
     pub(super) is_first: bool,
 }
 

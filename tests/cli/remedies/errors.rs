@@ -45,6 +45,10 @@ fn coverage_table() -> Vec<(&'static str, MessageCoverage)> {
         ("the cluster keeps its {} voters", succeeded()),
         ("Fix what `chronik-agent discovery` shows", Informational),
         (
+            "`chronik-agent status` checks the servers themselves",
+            Informational,
+        ),
+        (
             "finds no host; `chronik-agent status` has the fix",
             Informational,
         ),

@@ -2,14 +2,14 @@
 
 use std::io;
 
-use chronik_core::{mode::VoterSource, node::NodeId};
+use chronik_core::{escape::shown, mode::VoterSource, node::NodeId};
 use serde::Deserialize;
 
 use crate::{
     api::{
         Quorum,
         failure_domains::FailureDomain,
-        hosts::{Host, Hosts, agent_word},
+        hosts::{Host, HostHealth, Hosts, agent_word},
     },
     cli::output::{Output, locations, relative_time::age, table},
 };
@@ -36,6 +36,16 @@ pub(super) fn print(
     hosts: Option<&Hosts>,
     output: &mut Output<'_>,
 ) -> io::Result<()> {
+    let unmanaged = running_without_agent(quorum, hosts);
+    if !unmanaged.is_empty() {
+        writeln!(
+            output.out,
+            "This command counts only voters with an agent. The server still runs on {}, so the cluster \
+             may accept writes: `chronik-agent status` checks the servers themselves.\n",
+            shown(&unmanaged.join(", "))
+        )?;
+    }
+
     table::show_pairs(output, &overview_rows(quorum, details))?;
 
     if !details.voter_list.is_empty() {
@@ -52,12 +62,27 @@ pub(super) fn print(
     locations::print(&details.failure_domains, quorum.voters, output)
 }
 
+/// Returns the missing voters whose servers are known to have outlived their agents.
+fn running_without_agent<'a>(quorum: &Quorum, hosts: Option<&'a Hosts>) -> Vec<&'a str> {
+    let missing = quorum
+        .missing
+        .iter()
+        .filter_map(|voter| hosts?.get(voter.id?));
+    missing
+        .filter(|host| host.health == HostHealth::Failed && host.server.is_running())
+        .map(|host| host.name.as_str())
+        .collect()
+}
+
 fn overview_rows(quorum: &Quorum, details: &Details) -> Vec<Vec<String>> {
     let alive = format!(
         "{} of {}; a quorum needs {}",
         quorum.voters_alive, quorum.voters, quorum.required
     );
-    let mut rows = vec![("Alive", alive)];
+    let mut rows = Vec::new();
+    if quorum.voters > 0 {
+        rows.push(("Alive", alive));
+    }
 
     let source = match details.voter_source {
         VoterSource::Server => Some("listed by the server"),
@@ -66,7 +91,9 @@ fn overview_rows(quorum: &Quorum, details: &Details) -> Vec<Vec<String>> {
         }
         VoterSource::Agents => Some("chosen by the agents"),
         VoterSource::Expected => Some("not chosen yet"),
-        VoterSource::None => None,
+        // Earlier releases do not name the source.
+        VoterSource::None if quorum.voters > 0 => None,
+        VoterSource::None => Some("none, because no agent has --bootstrap-expect"),
     };
     rows.extend(source.map(|source| ("Voters", source.to_owned())));
 

@@ -4,7 +4,7 @@ const NO_FILTERS = { q: "", state: "", zone: "", role: "", service: "" };
 
 const SORT_KEYS = {
   state: host => STATE_ORDER.indexOf(host.health),
-  name: host => host.name,
+  name: (_host, position) => position,
   role: host => ["leader", "voter", "learner", "server", "observer"].indexOf(host.role),
   location: locationOf,
   addr: host => host.addr ?? "",
@@ -39,13 +39,15 @@ function orderOf({ sort }) {
 
 function selectHosts(hosts, filters) {
   const words = filters.q.toLowerCase().split(/\s+/).filter(Boolean);
-  const selected = hosts.filter(host => passesFilters(host, filters) && containsAll(host, words));
-
-  // The agent sends the hosts in the order of their names, which decides between equal ones.
   const { column, isDescending } = orderOf(filters);
-  const keyOf = SORT_KEYS[column];
   const compare = (one, other) => (typeof one === "number" ? one - other : compareText(one, other));
-  return selected.sort((one, other) => compare(keyOf(one), keyOf(other)) * (isDescending ? -1 : 1));
+
+  // The agent sends the hosts in the order of their names, which also decides between equal keys.
+  return hosts
+    .filter(host => passesFilters(host, filters) && containsAll(host, words))
+    .map((host, position) => ({ host, key: SORT_KEYS[column](host, position) }))
+    .sort((one, other) => compare(one.key, other.key) * (isDescending ? -1 : 1))
+    .map(({ host }) => host);
 }
 
 function passesFilters(host, { state, zone, role, service }) {

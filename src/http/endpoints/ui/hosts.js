@@ -12,7 +12,7 @@ const COLUMNS = {
 };
 // Further rows are shown on request, so that an update stays quick.
 const MAX_ROWS = 250;
-const SERVICE_STATES = { passing: "passing", failing: "failing", unchecked: "no check", draining: "draining", unknown: "unknown without its agent" };
+const SERVICE_STATES = { passing: "passing", failing: "failing", unchecked: "no check", draining: "draining", down: "down with its server", unknown: "unknown without its agent" };
 const PATHS = { stream: "over TCP only", others: "only through other members" };
 
 function showFilters({ hosts }, filters) {

@@ -107,12 +107,14 @@ async function refresh() {
   // The reader has removed the token meanwhile.
   if (token !== sentToken) return false;
 
+  const hasSignedIn = needsToken;
   Object.assign(model, loaded);
   needsToken = false;
   keepingPlace(() => {
     showFrame("live");
     show();
   });
+  if (hasSignedIn) byId("skip").focus();
   return true;
 }
 

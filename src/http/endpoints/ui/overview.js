@@ -13,6 +13,14 @@ const MAX_LARGE_CELLS = 300;
 const MAX_FULL_NAMES = 10;
 const MAX_NAMES = 100;
 const MAX_EVENTS = 60;
+// The states that the line of a service counts after the passing hosts, each with its words and its class.
+const SERVICE_COUNTS = [
+  ["failing", "failing", "failing"],
+  ["down", "down", "failing"],
+  ["unknown", "unknown", null],
+  ["draining", "draining", null],
+  ["unchecked", "without a check", null],
+];
 
 // Returns the class, the headline and the sentence of the verdict.
 function verdictOf({ status, hosts, isComplete, lostAt }) {
@@ -24,19 +32,21 @@ function verdictOf({ status, hosts, isComplete, lostAt }) {
   if (status.partial_reason) summary += ` This view is partial: ${status.partial_reason}.`;
   if (!isComplete) summary += " The list of hosts may be wrong, because this agent is joining or cut off.";
 
-  // The cluster can be healthy without some hosts, but the page must not look as if all were well.
   const [tone, headline] = HEADLINES[status.health];
   const faulty = hosts.filter(isFaulty).length;
-  if (status.health === "healthy" && faulty > 0) {
-    return ["warning", `${headline}, with ${plural(faulty, "faulty host")}`, summary];
+  if (faulty > 0) {
+    // The cluster can be healthy without some hosts, but the page must not look as if all were well.
+    return [tone === "ok" ? "warning" : tone, `${headline}, with ${plural(faulty, "faulty host")}`, summary];
   }
-  return [tone, headline, summary];
+
+  const cause = status.problems.find(problem => problem.degrades);
+  return [tone, headline, cause ? `${summary} Problem: ${cause.message}.` : summary];
 }
 
 function showVerdict(model) {
   const [tone, headline, summary] = verdictOf(model);
   const verdict = byId("banner");
-  update(verdict, [element("strong", {}, `${headline}. `), element("span", {}, summary)]);
+  update(verdict, [element("strong", {}, `${headline}. `), element("span", {}, prose(summary))]);
   document.title = [tone !== "ok" && headline, model.status.cluster, "chronik-agent"].filter(Boolean).join(" – ");
 
   if (verdict.className !== tone) {
@@ -84,8 +94,8 @@ function showFleet(model) {
 
 function zoneHeading(name, hosts, { status }) {
   const present = hosts.filter(host => host.health !== "left");
-  const working = present.filter(host => !isFaulty(host));
-  let text = `${working.length} of ${present.length} working`;
+  const working = present.filter(host => host.health === "ok");
+  let text = present.length > 0 ? `${working.length} of ${present.length} OK` : "all have left";
 
   // A cluster in one location obviously needs it, so that is not worth a warning.
   const isSpread = domain => domain.voters < status.voters.length;
@@ -132,14 +142,15 @@ function showServices({ hosts }) {
 
 function serviceLine(name, instances) {
   const count = state => instances.filter(service => service.state === state).length;
-  const isChecked = count("passing") + count("failing") > 0;
   const good = count("passing") + count("unchecked");
+  const hasNoCheck = count("unchecked") > 0 && count("passing") + count("failing") === 0;
 
-  const parts = [isChecked ? `${count("passing")} of ${instances.length} passing` : `${good} of ${instances.length} alive, no check`];
-  if (isChecked && count("unchecked") > 0) parts.push(`, ${count("unchecked")} without a check`);
-  if (count("unknown") > 0) parts.push(`, ${count("unknown")} unknown`);
-  if (count("draining") > 0) parts.push(`, ${count("draining")} draining`);
-  if (count("failing") > 0) parts.push(", ", element("span", { class: "failing" }, `${count("failing")} failing`));
+  const headline = hasNoCheck ? `${good} of ${instances.length} up, no check` : `${count("passing")} of ${instances.length} passing`;
+  const parts = [element("span", { class: good === 0 ? "failing" : null }, headline)];
+  for (const [state, words, tone] of SERVICE_COUNTS) {
+    const isInHeadline = hasNoCheck && state === "unchecked";
+    if (count(state) > 0 && !isInHeadline) parts.push(", ", element("span", { class: tone }, `${count(state)} ${words}`));
+  }
 
   const share = Math.floor((100 * good) / instances.length);
   return element("li", { "data-key": name },
@@ -201,7 +212,11 @@ function changesBetween(before, after) {
 
   const changed = after.filter(host => {
     const old = known.get(keyOfHost(host));
-    return old?.status === "alive" && host.status === "alive" && describe(old) !== describe(host);
+    if (old?.status !== "alive" || host.status !== "alive") return false;
+
+    // Warnings come and go in every start and election.
+    const matters = [old, host].some(({ health }) => health === "failing" || health === "draining");
+    return matters && old.health !== host.health;
   });
   return [...groupBy(changed, describe)].map(([change, hosts]) => {
     const names = hosts.length > 3 ? plural(hosts.length, "host") : hosts.map(host => host.name).join(", ");

@@ -76,7 +76,14 @@ pub(super) async fn run(
             .iter()
             .map(|member| row(member, &response, output.terminal)),
     );
+    let has_omitted = table::omit_to_fit(output, &mut rows, &["ID", "MEMBER", "ADDRESS"]);
     table::show_sorted(output, rows, 0)?;
+    if has_omitted {
+        writeln!(
+            output.out,
+            "\nA wider terminal, a pipe or --format json also shows the ids."
+        )?;
+    }
 
     for wait in &response.voters.waits {
         writeln!(output.out, "{} is waiting: {}", wait.name, wait.message)?;
