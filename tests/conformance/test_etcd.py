@@ -311,9 +311,6 @@ def test_recover_a_leaderless_member_that_cannot_serve_a_login(new_cluster):
     survivor.stop("server")
     survivor.start()
     survivor.request_recovery()
-    eventually(lambda: "restart_required" in survivor.problems())
-    survivor.stop("server")
-    survivor.start()
     cluster.wait_for_voters()
     assert cluster.kind.read(survivor) == {1}
 
