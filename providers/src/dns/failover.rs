@@ -275,7 +275,6 @@ fn describe_io_error(outcome: Option<Outcome>) -> String {
         Some(Ok(DnsResponseClass::Empty | DnsResponseClass::Answer(_))) => {
             "returned an empty response".to_owned()
         }
-        Some(Err(NetError::Proto(error))) => format!("sent an invalid response: {error}"),
         Some(Err(NetError::Msg(phrase))) => phrase,
         Some(Err(error)) => format!("cannot be queried: {error}"),
     }
