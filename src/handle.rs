@@ -433,7 +433,7 @@ impl Handle {
         let now = Instant::now();
         // The operator's state gets the result directly. The event loop then marks the server as down if `is_silent` is
         // set: it has stopped, keeps failing its polls, or is not the expected one. `list` is the server's voter list
-        // if that keeps differing from the agents'. It only causes a warning, which `None` clears.
+        // if that keeps differing from the agents'. It corrects theirs, or else causes a warning, which `None` clears.
         self.operator.handle_poll(&seen, now);
 
         let command = Command::See {

@@ -23,6 +23,7 @@ mod expiry;
 pub(crate) mod incompatible_peers;
 mod input_handlers;
 pub mod legacy;
+mod list_correction;
 mod message;
 #[cfg(test)]
 mod model_check;

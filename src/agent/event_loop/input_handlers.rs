@@ -288,7 +288,16 @@ impl EventLoop {
             // The poll could not tell whether the server is up, so it is announced as neither up nor down.
             self.machine.server_is_unknown(now);
         }
-        // The list is kept only in memory, to warn if it differs from the one that the agents have agreed on.
+
+        // A list is given only if it keeps differing from the agents'. If it does not correct that, it causes a warning.
+        let leader = status.leader.as_ref().and_then(|leader| leader.id);
+        if let Some(list) = &voter_list
+            && let Some(leader) = leader
+        {
+            self.machine
+                .bootstrap()
+                .correct_voter_list(list, leader, now);
+        }
         self.machine.bootstrap().server_lists(voter_list, now);
 
         // The server's applied log index is reported in the planners' surveys, but only if it has answered this poll.

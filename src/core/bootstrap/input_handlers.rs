@@ -370,7 +370,7 @@ impl Bootstrap {
     }
 
     /// Converts the local server's voter list into the form that agents replicate, with its generation and version.
-    fn build_group_report(
+    pub(super) fn build_group_report(
         &self,
         report: &EstablishedReport,
         record: &BootstrapRecord,

@@ -5,6 +5,7 @@
 //! - `learner_join` checks that an emptied learner joins as a new member.
 //! - `reinstalled_host` checks that an empty server never takes over a voter's endpoint.
 //! - `replaced_voters` checks that the agents' own list neither holds data back nor allows an unsafe start.
+//! - `returning_list` checks that the agents follow a voter list that changes back.
 //! - `expired_history` checks that a former voter stays out after its reports have expired.
 //!
 //! Each rule has a mutant that the checker must catch.
@@ -15,4 +16,5 @@ mod learner_join;
 pub(crate) mod paxos;
 mod reinstalled_host;
 mod replaced_voters;
+mod returning_list;
 mod snapshot_restore;

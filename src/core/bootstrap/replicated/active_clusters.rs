@@ -264,6 +264,15 @@ impl<'a> ActiveClusters<'a> {
         is_listed.then_some(group.generation)
     }
 
+    /// Returns the cluster's current voter list, if a server has reported one.
+    pub(crate) fn voter_list_in_use(
+        &self,
+        id: ClusterId,
+        is_alive: IsAlive<'_>,
+    ) -> Option<&'a GroupReport> {
+        Some(self.select_voter_list(id, is_alive)?.list?.group)
+    }
+
     /// Returns the author and sequence number of the gossiped server status from which the cluster's current voter list
     /// was taken.
     pub(crate) fn voter_list_source(

@@ -1,0 +1,70 @@
+//! Corrects the agents' voter list when the servers have returned to an earlier one.
+//!
+//! If a server does not version its member list, only its leader's agent reports it, and a list that an agent repeats
+//! keeps its old index. That stops a removed leader from reviving its list. But the voters can really change back while
+//! one agent misses the list in between, as when its server is removed and joins again. Its report then looks like a
+//! repetition, and the outdated list would stay in use.
+
+use std::time::Instant;
+
+use super::{
+    Bootstrap,
+    replicated::signed_server_report::{GroupReport, ListIndex},
+    server_report::EstablishedReport,
+};
+use crate::node::NodeId;
+
+impl Bootstrap {
+    /// Publishes the local server's voter list, which has differed from the agents' list for several polls, if this
+    /// agent is the one to correct that. `leader` is the agent of the server's leader.
+    #[doc(hidden)]
+    pub fn correct_voter_list(&mut self, report: &EstablishedReport, leader: NodeId, now: Instant) {
+        let Some(correction) = self.correction(report, leader) else {
+            return;
+        };
+
+        self.paxos.update_report(|own| own.group = Some(correction));
+        self.broadcast_state();
+        self.finish_input(now);
+    }
+
+    /// Returns the list to publish, or `None` if this agent has nothing to add.
+    fn correction(&self, report: &EstablishedReport, leader: NodeId) -> Option<GroupReport> {
+        // A server's own version orders its lists. A server that is about to recover still lists the lost voters.
+        if report.config_index.is_some() || self.inputs.recovery().is_some() {
+            return None;
+        }
+
+        let record = self.paxos.record();
+        let me = record.node_id();
+        let active = record.active_clusters();
+        let is_alive = |id| self.inputs.is_alive(id);
+        let in_use = active.voter_list_in_use(report.cluster_id, &is_alive)?;
+        let mut list = self.build_group_report(report, record).ok()?;
+
+        // A removed server may still take itself for the leader, or for a follower.
+        let is_voter = in_use.has_voter(me) && !record.knowledge.is_gone(me);
+        let can_be_outranked = !in_use.index.is_given;
+        let authority = record.authority();
+        let differs = !authority.former_ids().same_voters(&list, in_use);
+        if !is_voter || !can_be_outranked || !differs {
+            return None;
+        }
+
+        if leader == me {
+            list.index = ListIndex {
+                is_given: false,
+                value: authority.next_agent_assigned_index(report.cluster_id),
+            };
+            return Some(list);
+        }
+
+        // A follower may lag, so it reports only if the leader's agent cannot, and a list that it repeats keeps its index.
+        let can_leader_correct = in_use.has_voter(leader);
+        let is_published = record.own_group() == Some(&list);
+        if can_leader_correct || is_published {
+            return None;
+        }
+        Some(list)
+    }
+}
