@@ -437,3 +437,99 @@ fn listing(lookup: &Lookup, about: &AgentStartupInfo) -> Listing {
         own_launch: Some(own_launch),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::SystemTime;
+
+    use chronik_providers::{Instance, Spec};
+
+    use super::*;
+    use crate::http::fixture;
+
+    fn static_poller() -> ProviderPoller {
+        let spec = Spec::parse("10.0.0.2").unwrap();
+        ProviderPoller::new(
+            0,
+            "static",
+            spec.to_string(),
+            spec.connect(7946).unwrap(),
+            0,
+        )
+    }
+
+    fn addr(host: u8) -> SocketAddr {
+        ([10, 0, 0, host], 7946).into()
+    }
+
+    fn lookup(hosts: &[u8], coverage: Coverage) -> Lookup {
+        let mut lookup = Lookup::default();
+        lookup.seeds.addrs = hosts.iter().copied().map(addr).collect();
+        lookup.coverage = coverage;
+        lookup
+    }
+
+    #[test]
+    fn report_counts_polls_and_keeps_the_seeds_until_a_complete_result() {
+        let about = fixture::snapshot(1).about;
+        let failure = || Err(LookupError::from("no answer".to_owned()));
+        let mut poller = static_poller();
+
+        let polls = [
+            (Ok(lookup(&[2], Coverage::Complete)), vec![2], 0),
+            (failure(), vec![2], 1),
+            (failure(), vec![2], 2),
+            (Ok(lookup(&[3], Coverage::Outage)), vec![3, 2], 0),
+            (Ok(lookup(&[3], Coverage::Complete)), vec![3], 0),
+        ];
+        for (count, (answer, hosts, failures)) in (1..).zip(polls) {
+            poller.record_poll(answer, &about, now(), now());
+
+            let report = poller.report();
+            assert_eq!(report.polls, count);
+            assert_eq!(report.addrs, Vec::from_iter(hosts.into_iter().map(addr)));
+            assert_eq!(report.failures, failures, "poll {count}");
+            assert_eq!(report.error.is_some(), failures > 0, "poll {count}");
+        }
+    }
+
+    #[test]
+    fn only_a_confirmed_absence_is_evidence_about_hosts() {
+        let about = fixture::snapshot(1).about;
+        let result = |is_absence| {
+            let error = LookupError {
+                is_absence,
+                ..String::new().into()
+            };
+            poll_result(&Err(error), &about)
+        };
+
+        assert!(matches!(result(true), PollResult::Absent));
+        assert!(matches!(result(false), PollResult::Failed));
+    }
+
+    #[test]
+    fn launch_of_this_host_is_that_of_its_instance_or_else_the_agents_start() {
+        let about = fixture::snapshot(1).about;
+        let launched = |host: u8| SystemTime::UNIX_EPOCH + Duration::from_secs(host.into());
+
+        // This agent advertises the address of host 1.
+        for (hosts, expected) in [([0, 1], launched(1)), ([2, 3], about.started.wall)] {
+            let mut found = lookup(&hosts, Coverage::Complete);
+            for host in hosts {
+                let instance = Instance {
+                    id: format!("i-{host}"),
+                    ..Instance::default()
+                };
+                found.seeds.instances.insert(addr(host), instance);
+                found.launched.insert(addr(host), launched(host));
+            }
+
+            assert_eq!(
+                listing(&found, &about).own_launch,
+                Some(expected),
+                "{hosts:?}"
+            );
+        }
+    }
+}

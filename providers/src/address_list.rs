@@ -364,7 +364,12 @@ mod tests {
 
     #[test]
     fn empty_json_list_gives_neither_addresses_nor_warnings() {
-        for empty in ["[]", " [ ]\n", r#"[{"targets": []}]"#] {
+        for empty in [
+            "[]",
+            " [ ]\n",
+            r#"[{"targets": []}]"#,
+            r#"[{"targets": null}]"#,
+        ] {
             assert_eq!(
                 parse_addrs_and_warnings(empty),
                 Ok((vec![], vec![])),
@@ -491,5 +496,28 @@ mod tests {
         let error = ParsedAddressList::read(b"a\nb\xff", &no_redaction).unwrap_err();
 
         assert!(error.contains("line 2 is not valid UTF-8"), "{error}");
+    }
+
+    #[test]
+    fn eighth_invalid_entry_still_has_a_warning_of_its_own() {
+        let (_, warnings) = parse_addrs_and_warnings(&format!("a{}", " 8301".repeat(8))).unwrap();
+
+        let warning = "line 1: `8301` is a number, not an address: write a port as HOST:PORT";
+        assert_eq!(warnings, [warning; 8]);
+    }
+
+    #[test]
+    fn json_list_of_only_invalid_entries_is_not_an_empty_list() {
+        assert_eq!(
+            parse_addrs_and_warnings(r#"["b:0"]"#).unwrap_err(),
+            "lists no address: `b:0` has a bad port: a port is a number from 1 to 65535"
+        );
+    }
+
+    #[test]
+    fn accepts_json_with_exactly_the_limit_of_values() {
+        let json = format!("[{}\"a\"]", "\"a\",".repeat(MAX_JSON_VALUES - 1));
+
+        assert_eq!(parse_addrs_and_warnings(&json).unwrap().0, ["a"]);
     }
 }

@@ -208,3 +208,15 @@ impl Discover for Provider {
         CADENCE
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn host_name_with_one_underscore_is_not_taken_for_a_service() {
+        for list in ["_node.example.com", "node._internal.example.com"] {
+            assert_eq!(doubt(list, &[]), None, "{list}");
+        }
+    }
+}

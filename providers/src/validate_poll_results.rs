@@ -329,6 +329,7 @@ fn truncate_message(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::lookup::Coverage;
 
     fn seeds(addrs: &[&str]) -> Seeds {
         let addrs = addrs.iter().map(|addr| addr.parse().unwrap()).collect();
@@ -510,5 +511,122 @@ mod tests {
         let error = checked.discover().await.unwrap_err();
 
         assert_eq!(error.to_string(), "mute: no answer within 1ms");
+    }
+
+    /// A provider that returns this result, and overrides every default about its instances.
+    struct CloudProvider(Lookup);
+
+    #[async_trait]
+    impl Discover for CloudProvider {
+        async fn discover(&self) -> Result<Seeds, DiscoverError> {
+            Ok(self.0.seeds.clone())
+        }
+
+        async fn look_up_seeds(&self) -> Result<Lookup, LookupError> {
+            Ok(self.0.clone())
+        }
+
+        fn cadence(&self) -> Cadence {
+            HangingProvider.cadence()
+        }
+
+        fn copied_tag_keys(&self) -> Vec<String> {
+            vec!["owner".to_owned()]
+        }
+
+        fn copied_tags(&self, id: &str) -> Option<BTreeMap<String, String>> {
+            Some([("owner".to_owned(), id.to_owned())].into())
+        }
+
+        fn confirms_termination(&self) -> bool {
+            true
+        }
+
+        async fn presence(
+            &self,
+            ids: &[String],
+        ) -> Result<BTreeMap<String, Presence>, DiscoverError> {
+            Ok([(ids[0].clone(), Presence::Gone)].into())
+        }
+
+        async fn running(&self, ids: &[String]) -> Result<Vec<String>, DiscoverError> {
+            Ok(ids.to_vec())
+        }
+
+        async fn volumes(
+            &self,
+            ids: &[String],
+        ) -> Result<BTreeMap<String, Vec<String>>, DiscoverError> {
+            Ok([(ids[0].clone(), vec!["vol-1".to_owned()])].into())
+        }
+
+        async fn remains(&self, id: &str, _: &[String]) -> Result<Option<String>, DiscoverError> {
+            Ok(Some(format!("{id}\nexists")))
+        }
+    }
+
+    fn validating(lookup: Lookup, reach: Reach) -> ValidatingProvider {
+        ValidatingProvider {
+            name: "cloud",
+            provider: Box::new(CloudProvider(lookup)),
+            reach,
+            timeout: POLL_TIMEOUT,
+        }
+    }
+
+    #[tokio::test]
+    async fn answers_about_instances_are_passed_on() {
+        let checked = validating(Lookup::default(), Reach::All);
+        let id = "i-1".to_owned();
+        let ids = [id.clone()];
+
+        assert!(checked.confirms_termination());
+        assert_eq!(checked.copied_tag_keys(), ["owner"]);
+        assert_eq!(checked.copied_tags(&id).unwrap()["owner"], id);
+        assert_eq!(checked.presence(&ids).await.unwrap()[&id], Presence::Gone);
+        assert_eq!(checked.running(&ids).await.unwrap(), ids);
+        assert_eq!(checked.volumes(&ids).await.unwrap()[&id], ["vol-1"]);
+        assert_eq!(
+            checked.remains(&id, &[]).await.unwrap().unwrap(),
+            "i-1 exists"
+        );
+    }
+
+    #[tokio::test]
+    async fn result_is_incomplete_only_if_it_lacks_addresses_that_the_caller_could_use() {
+        for (distinct, duplicates, lacks_ipv6, reach, coverage, warnings) in [
+            (MAX_ADDRS, 0, false, Reach::All, Coverage::Complete, 0),
+            (MAX_ADDRS + 1, 0, false, Reach::All, Coverage::Unresolved, 1),
+            (1, MAX_ADDRS, false, Reach::All, Coverage::Complete, 0),
+            (1, 0, true, Reach::All, Coverage::Unresolved, 0),
+            (1, 0, true, Reach::V4, Coverage::Complete, 0),
+        ] {
+            let mut polled = Lookup {
+                lacks_ipv6,
+                ..Lookup::default()
+            };
+            let ports = (1..).take(distinct).chain(vec![1; duplicates]);
+            polled.seeds.addrs = ports.map(|port| ([10, 0, 0, 1], port).into()).collect();
+
+            let lookup = validating(polled, reach).refresh().await.unwrap();
+
+            let case = format!("{distinct}, {duplicates}, {lacks_ipv6}, {reach:?}");
+            assert_eq!(lookup.coverage, coverage, "{case}");
+            assert_eq!(lookup.seeds.warnings.len(), warnings, "{case}");
+        }
+    }
+
+    #[tokio::test]
+    async fn inventory_fails_if_any_address_is_dropped_with_a_warning() {
+        let valid = seeds(&["10.0.0.1:1"]);
+        let checked = validating(Lookup::complete(valid.clone()), Reach::All);
+        assert_eq!(checked.inventory().await, Ok(valid));
+
+        let with_invalid = seeds(&["10.0.0.1:1", "10.0.0.2:0"]);
+        let checked = validating(Lookup::complete(with_invalid), Reach::All);
+        assert_eq!(
+            checked.inventory().await.unwrap_err().message,
+            "the list may be incomplete: 10.0.0.2:0 has the invalid port 0: ignored"
+        );
     }
 }

@@ -648,3 +648,23 @@ fn aws_declares_its_poll_intervals_and_a_shared_quota() {
         }
     );
 }
+
+#[tokio::test]
+async fn copies_only_the_selected_tags_of_a_listed_instance() {
+    let id_and_tags = "<instanceId>i-1</instanceId><tagSet><item><key>Stage</key><value>prod</value></item>\
+        <item><key>owner</key><value>ops</value></item></tagSet><privateIpAddress>";
+    let body = ONE_INSTANCE.replace("<privateIpAddress>", id_and_tags);
+    let ec2 = HttpDouble::start(move |_, _| Reply::Response(200, "", body.clone()));
+    let spec = format!(
+        "provider=aws tag.a=b copy_tags=\"env=Stage,team\" endpoint={} {REGION_AND_CREDENTIALS}",
+        ec2.url()
+    );
+    let provider = Spec::parse(&spec).unwrap().connect(7946).unwrap();
+
+    provider.discover().await.unwrap();
+
+    let copied = [("env".to_owned(), "prod".to_owned())];
+    assert_eq!(provider.copied_tag_keys(), ["env", "team"]);
+    assert_eq!(provider.copied_tags("i-1"), Some(copied.into()));
+    assert_eq!(provider.copied_tags("i-2"), None);
+}

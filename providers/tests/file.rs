@@ -163,3 +163,20 @@ fn discover_example_prints_addresses_from_file() {
     assert_eq!(output.code, 0);
     assert_eq!(output.addrs, ["10.0.0.1:7946"]);
 }
+
+#[test]
+fn check_reports_invalid_entries_without_a_poll() {
+    let path = temp_folder("check").join("seeds");
+    let spec = Spec::parse(&format!("provider=file path=\"{}\"", path.display())).unwrap();
+    let bad_port = "line 2: `b:0` has a bad port: a port is a number from 1 to 65535";
+
+    for (document, expected) in [
+        ("a\n", vec![]),
+        ("a\nb:0\n", vec![bad_port]),
+        ("", vec!["lists no address"]),
+    ] {
+        fs::write(&path, document).unwrap();
+
+        assert_eq!(spec.check_files().unwrap(), expected, "{document}");
+    }
+}

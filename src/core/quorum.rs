@@ -395,7 +395,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        bootstrap::DisplayList,
+        bootstrap::{ClusterId, DisplayList},
         membership::{BootstrapSummary, Metadata},
         node::{Endpoints, Epoch},
         signing::fixture::key,
@@ -790,6 +790,79 @@ mod tests {
             let last = quorum.missing.last().map(|missing| missing.since.unwrap());
             let expected = third_missing_since.map(|since| begin + Duration::from_secs(since));
             assert_eq!(last, expected, "at {seconds} s");
+        }
+    }
+
+    #[test]
+    fn each_missing_voter_has_a_reason_that_matches_its_state() {
+        for (state, reason) in [
+            (ServerDown, "has an unresponsive server (alive)"),
+            (NoRecentContact, "has not been heard from recently (alive)"),
+            (Failed, "is gone (failed)"),
+            (Left, "is gone (left)"),
+            (
+                Unknown,
+                "is not a known member: not seen since this agent started, or forgotten",
+            ),
+        ] {
+            let (membership, unheard) = view(&[state]);
+            let bootstrap = established_with_voters(1);
+
+            let quorum = Quorum::assess(
+                &membership,
+                &bootstrap,
+                NO_EXPECT,
+                Some(&unheard),
+                NO_DUPLICATE,
+            );
+
+            let name = &quorum.missing[0].name;
+            assert_eq!(quorum.reasons[0], format!("voter {name} {reason}"));
+        }
+    }
+
+    #[test]
+    fn departed_voter_is_missing_since_its_departure_and_an_unseen_one_has_no_time() {
+        let (membership, _) = view(&[Healthy, Failed, Unknown]);
+        let failed_at = membership.members[&id(1)].since;
+        let bootstrap = established_with_voters(3);
+        let mut quorum = Quorum::forming(&Membership::default(), NO_EXPECT);
+
+        let next = Quorum::assess(&membership, &bootstrap, NO_EXPECT, NOT_STALE, NO_DUPLICATE);
+        quorum.update(next, failed_at + Duration::from_secs(9));
+
+        let times = Vec::from_iter(quorum.missing.iter().map(|missing| missing.since));
+        assert_eq!(times, [Some(failed_at), None]);
+    }
+
+    #[test]
+    fn split_brain_has_one_reason_and_another_conflict_keeps_its_own() {
+        let (membership, _) = view(&[Healthy; 3]);
+        let [one, other] = [[1; 16], [2; 16]].map(ClusterId::from);
+        let duplicate = Reason::DuplicateId {
+            addr: ([10, 0, 0, 1], 7946).into(),
+        };
+        let split_brain = format!(
+            "split brain: clusters {one} and {other} have the same cluster name: run \
+                 `chronik-agent bootstrap` for details"
+        );
+
+        for (clusters, expected) in [
+            (vec![one], duplicate.to_string()),
+            (vec![one, other], split_brain),
+        ] {
+            let mut bootstrap = established_with_voters(3);
+            bootstrap.decision = Decision::Conflict(Conflict {
+                clusters,
+                duplicate: None,
+                reasons: vec![duplicate.clone()],
+            });
+
+            let quorum =
+                Quorum::assess(&membership, &bootstrap, NO_EXPECT, NOT_STALE, NO_DUPLICATE);
+
+            assert_eq!(quorum.status, QuorumStatus::Conflict);
+            assert_eq!(quorum.reasons, [expected]);
         }
     }
 }

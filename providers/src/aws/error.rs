@@ -390,4 +390,62 @@ mod tests {
     fn invalid_date_header_gives_no_skew() {
         assert_eq!(Skew::from_date_header("no date"), None);
     }
+
+    #[test]
+    fn signature_error_blames_the_clock_only_if_its_message_does() {
+        let wrong_clock = "this host's clock is wrong: set it with NTP";
+        let wrong_key = "the credentials are wrong: check access key, secret and session token";
+
+        for (message, expected) in [
+            ("Signature expired: 20270104T010000Z", wrong_clock),
+            ("Signature not yet current: 20270104T010000Z", wrong_clock),
+            ("The request signature does not match", wrong_key),
+        ] {
+            let class = classify_error_code("SignatureDoesNotMatch", 403, message, Service::Ec2);
+
+            assert_eq!(class.message, expected, "{message}");
+        }
+    }
+
+    #[test]
+    fn only_errors_about_credentials_permissions_or_the_clock_renew_the_session() {
+        use AwsSessionAction::{Keep, Renew};
+        use FailureKind::{Rejected, Throttled, Unavailable};
+
+        for (code, status, kind, session, may_be_clock_skew) in [
+            ("UnauthorizedOperation", 403, Rejected, Renew, false),
+            ("RequestExpired", 400, Rejected, Renew, true),
+            ("RequestTimeTooSkewed", 403, Rejected, Renew, false),
+            ("AuthFailure", 401, Rejected, Renew, true),
+            ("InvalidClientTokenId", 403, Rejected, Renew, true),
+            ("OptInRequired", 401, Rejected, Keep, false),
+            ("RequestLimitExceeded", 503, Throttled, Keep, false),
+            ("InvalidParameterValue", 400, Rejected, Keep, false),
+            ("InternalError", 500, Unavailable, Keep, false),
+        ] {
+            let class = classify_error_code(code, status, "", Service::Ec2);
+
+            assert_eq!(class.kind, kind, "{code}");
+            assert_eq!(class.session, session, "{code}");
+            assert_eq!(class.may_be_clock_skew, may_be_clock_skew, "{code}");
+        }
+    }
+
+    /// Listing by zone helps only in an outage, and would add calls to an account that is throttled.
+    #[test]
+    fn only_a_server_error_is_an_outage() {
+        for (code, status, is_outage) in [
+            ("InternalError", 500, true),
+            ("RequestLimitExceeded", 503, false),
+            ("UnauthorizedOperation", 403, false),
+        ] {
+            let response = aws_sdk_ec2::error::ErrorMetadata::builder()
+                .code(code)
+                .build();
+
+            let error = from_error_response(&response, status, None, None, Service::Ec2);
+
+            assert_eq!(error.is_outage, is_outage, "{code}");
+        }
+    }
 }

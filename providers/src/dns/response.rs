@@ -348,4 +348,23 @@ mod tests {
             assert_eq!(class, DnsResponseClass::ErrorCode(code), "{code}");
         }
     }
+
+    #[test]
+    fn empty_response_from_an_authoritative_or_recursive_server_is_a_negative_answer() {
+        let no_data = ConclusiveDnsAnswer::Negative(NegativeAnswerKind::NoData);
+
+        for is_authoritative in [true, false] {
+            let mut message = Message::query();
+            message.metadata.authoritative = is_authoritative;
+            message.metadata.recursion_available = !is_authoritative;
+
+            let class = classify_response(&message, &name(QUERIED), RecordType::A);
+
+            assert_eq!(
+                class,
+                DnsResponseClass::Answer(no_data.clone()),
+                "{is_authoritative}"
+            );
+        }
+    }
 }

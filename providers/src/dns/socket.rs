@@ -150,3 +150,38 @@ pub(crate) fn normalize(mut response: Vec<u8>, query: &[u8], limit: usize) -> Ve
     response.extend(query.iter().skip(ID_AND_FLAGS));
     response
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// An id, flags, one question, and a byte that stands for the rest.
+    const QUERY: [u8; 7] = [0, 7, 0x01, 0, 0, 1, b'q'];
+
+    #[test]
+    fn response_is_marked_as_truncated_only_above_the_limit() {
+        // The second response has the flag already.
+        for flags in [0x81, 0x83] {
+            let response = vec![0, 7, flags, 0x80, 0, 1, b'q', b'a'];
+
+            assert_eq!(normalize(response.clone(), &QUERY, 8), response);
+            assert_eq!(
+                normalize(response, &QUERY, 7),
+                [0, 7, 0x83, 0x80, 0, 1, b'q']
+            );
+        }
+    }
+
+    #[test]
+    fn missing_question_is_supplied_only_for_an_error_that_says_nothing_about_the_name() {
+        let without_question = |flags| vec![0, 7, 0x81, flags, 0, 0];
+        let [no_error, nx_domain, refused] = [0x80, 0x83, 0x85];
+
+        let repaired = normalize(without_question(refused), &QUERY, 512);
+        assert_eq!(repaired, [0, 7, 0x81, refused, 0, 1, b'q']);
+
+        for response in [no_error, nx_domain].map(without_question) {
+            assert_eq!(normalize(response.clone(), &QUERY, 512), response);
+        }
+    }
+}

@@ -178,6 +178,13 @@ impl IsolatedDnsNetwork {
         fs::write(self.dir.join("resolv.conf"), text).unwrap();
     }
 
+    /// Makes `/etc/resolv.conf` disappear inside the network. A mount point cannot be deleted, so this covers `/etc`.
+    pub(crate) fn hide_resolv_conf(&self) {
+        let mut mount = self.enter("mount");
+        let status = mount.args(["-t", "tmpfs", "tmpfs", "/etc"]).status();
+        assert!(status.unwrap().success());
+    }
+
     /// Returns the addresses that the C library resolves `name` to.
     pub(crate) fn resolve_with_libc(&self, name: &str) -> Vec<IpAddr> {
         let output = self

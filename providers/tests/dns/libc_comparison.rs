@@ -96,6 +96,10 @@ fn search_list_is_used_only_if_enabled() {
         let service = network.run_provider("provider=dns name=_c._udp search=yes");
         assert_eq!(service, ["10.0.0.1:7001", "10.0.0.2:7002"], "{search}");
 
+        // The search list also applies to a name server that the spec names.
+        let spec = "provider=dns name=m search=yes resolver=127.0.0.11:53";
+        assert_eq!(network.run_provider(spec), found, "{search}");
+
         // Without `search=yes`, the name is queried as written, which is outside the server's zone.
         let [error] = &network.run_provider("provider=dns name=m")[..] else {
             panic!("more than a line")
@@ -125,6 +129,13 @@ fn error_names_each_failing_name_server() {
     // Without a `nameserver` line, the local host is queried, as the C library does.
     network.write_resolv_conf("");
     let message = "error: dns: no name server answers for m.svc.test.: 127.0.0.1 is not a name server: the port is closed";
+    assert_eq!(
+        network.run_provider("provider=dns name=m.svc.test"),
+        [message]
+    );
+
+    // A missing file counts as an empty one.
+    network.hide_resolv_conf();
     assert_eq!(
         network.run_provider("provider=dns name=m.svc.test"),
         [message]

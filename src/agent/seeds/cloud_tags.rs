@@ -92,3 +92,43 @@ pub(crate) fn store_changes(
         std::future::pending().await
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn location_tags(zone: &str, region: &str) -> Tags {
+        let keys = LOCATION_TAGS.map(|key| key.parse().unwrap());
+        keys.into_iter()
+            .zip([zone, region].map(str::to_owned))
+            .collect()
+    }
+
+    #[test]
+    fn first_reported_location_replaces_the_stored_one() {
+        let mut tags = location_tags("us-west-2a", "us-west-2");
+        let mut location = Location::default();
+        let is_waiting = true;
+
+        location.record("aws", "eu-central-1a");
+        location.record("gce", "europe-west10-b");
+
+        assert!(location.write(&mut tags, is_waiting));
+        assert_eq!(tags, location_tags("eu-central-1a", "eu-central-1"));
+        assert!(!location.write(&mut tags, is_waiting));
+    }
+
+    #[test]
+    fn stored_location_stays_only_while_a_provider_may_still_report_one() {
+        let stored = location_tags("us-west-2a", "us-west-2");
+
+        for (is_waiting, expected) in [(true, stored.clone()), (false, Tags::new())] {
+            let mut tags = stored.clone();
+
+            let has_changed = Location::default().write(&mut tags, is_waiting);
+
+            assert_eq!(tags, expected);
+            assert_eq!(has_changed, !is_waiting);
+        }
+    }
+}

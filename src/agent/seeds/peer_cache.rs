@@ -92,3 +92,50 @@ fn write_peers(state: &StateDir, peers: Vec<(SocketAddr, NodeId)>) -> Result<(),
     peer_ids::save(state.path(), peers.into_iter().collect()).map_err(|error| error.to_string())?;
     state.keep_peers(&addrs).map_err(|error| error.to_string())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{http::fixture, os::clock::now};
+
+    /// Saves this many members at `now`, and returns the number of addresses on disk.
+    async fn save(cache: &mut PeerAddressCache, count: u8, now: Instant) -> usize {
+        let sample = &fixture::snapshot(1).membership.members[&fixture::id(1)];
+        let members = Vec::from_iter((1..=count).map(|number| Member {
+            id: fixture::id(number),
+            addr: ([10, 0, 0, number], 7946).into(),
+            ..sample.clone()
+        }));
+
+        cache.save_if_changed(members.iter(), now);
+        cache.finish().await;
+        cache.state.peers().len()
+    }
+
+    #[tokio::test]
+    async fn changes_are_saved_twice_a_second_and_every_ten_seconds_from_eight_peers_on() {
+        let dir = tempfile::tempdir().unwrap();
+        let state = StateDir::open(&dir.path().join("state")).unwrap();
+        let start = now();
+        let mut cache = PeerAddressCache::new(state.into(), start);
+
+        for (millis, members, saved) in [
+            (0, 7, 7),
+            (499, 8, 7),
+            (500, 8, 8),
+            (10_499, 9, 8),
+            // Neither an unchanged list nor an empty one is written, so they do not delay the next write.
+            (10_500, 8, 8),
+            (10_500, 0, 8),
+            (10_500, 9, 9),
+        ] {
+            let now = start + Duration::from_millis(millis);
+
+            assert_eq!(
+                save(&mut cache, members, now).await,
+                saved,
+                "{members} members at {millis} ms"
+            );
+        }
+    }
+}

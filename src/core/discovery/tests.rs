@@ -1,6 +1,6 @@
 //! Tests of what each kind of poll result keeps, renews and proves.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use super::*;
 
@@ -103,6 +103,129 @@ fn any_provider_is_assumed_to_find_all_hosts_until_it_has_answered() {
             finds_all_hosts
         );
     }
+}
+
+#[test]
+fn coverage_tells_what_the_polls_so_far_may_have_missed() {
+    let began = start();
+    let complete = SeedCoverage::default();
+    let unresolved = SeedCoverage {
+        unresolved_since: Some(began + 2 * MINUTE),
+        ..complete
+    };
+    let mut provider = unpolled();
+    let mut discovery = Discovery::default();
+    discovery.set_providers(&[provider.clone().into()], began);
+    assert!(discovery.coverage().is_first_poll_running);
+
+    // One poll starts each minute.
+    let polls = [
+        (PollResult::Failed, complete),
+        (PollResult::Complete(listing([1])), complete),
+        (
+            PollResult::Partial(listing([1]), Gap::Unresolved),
+            unresolved,
+        ),
+        (
+            PollResult::Absent,
+            SeedCoverage {
+                is_outdated: true,
+                ..unresolved
+            },
+        ),
+        (
+            PollResult::Partial(listing([1]), Gap::Outage),
+            SeedCoverage {
+                has_outage: true,
+                ..complete
+            },
+        ),
+        (PollResult::Complete(listing([1])), complete),
+    ];
+    for (minute, (result, expected)) in (0..).zip(polls) {
+        let now = began + minute * MINUTE;
+        provider.handle_poll(result, now);
+
+        discovery.set_providers(&[provider.clone().into()], now);
+
+        assert_eq!(discovery.coverage(), expected, "minute {minute}");
+        assert_eq!(discovery.has_unheard_provider(), minute == 0);
+    }
+}
+
+#[test]
+fn seed_names_its_providers_and_keeps_the_time_of_its_first_listing() {
+    let first = start();
+    let second = first + MINUTE;
+    let mut one = unpolled();
+    one.handle_poll(PollResult::Complete(listing([1])), first);
+    let mut other = unpolled();
+    other.handle_poll(PollResult::Complete(listing([1, 2])), second);
+    let mut discovery = Discovery::default();
+
+    discovery.set_providers(&[one.clone().into()], first);
+    discovery.set_providers(&[one.into(), other.into()], second);
+
+    let listed = |since, numbers: &[u8]| {
+        let label =
+            |number| format!("provider test, number {number} of `chronik-agent discovery`").into();
+        let by = Arc::new(numbers.iter().map(label).collect());
+        SeedListing { since, by }
+    };
+    let expected = [
+        (addr(1), listed(first, &[1, 2])),
+        (addr(2), listed(second, &[2])),
+    ];
+    assert_eq!(*discovery.seeds(), expected.into());
+}
+
+#[test]
+fn older_instance_has_five_minutes_head_start_and_no_reachable_address() {
+    let own_launch = SystemTime::UNIX_EPOCH + 60 * MINUTE;
+    let reachable = addr(4);
+    let mut hosts = listing(1..=5);
+    hosts.own_launch = Some(own_launch);
+    for (host, id, head_start) in [
+        (1, "i-older", 5 * MINUTE),
+        (2, "i-booting", 5 * MINUTE - Duration::from_secs(1)),
+        (3, "i-reached", 9 * MINUTE),
+        (4, "i-reached", 9 * MINUTE),
+    ] {
+        let instance = RunningInstance {
+            id: id.to_owned(),
+            launched: own_launch - head_start,
+        };
+        hosts.running.insert(addr(host), instance);
+    }
+    let mut provider = unpolled();
+    provider.handle_poll(PollResult::Complete(hosts), start());
+    let mut discovery = Discovery::default();
+    discovery.set_providers(&[provider.into()], start());
+
+    let older = discovery.older_instances(|addr| addr != reachable);
+
+    assert_eq!(older, [(addr(1), "i-older".to_owned())].into());
+}
+
+#[test]
+fn reloaded_provider_keeps_its_seeds_and_announces_its_new_quota() {
+    let spec = "provider=test";
+    let mut earlier = ProviderSeeds::new("test", spec.to_owned(), ProviderTraits::default());
+    earlier.handle_poll(PollResult::Complete(listing([1])), start());
+    earlier.handle_poll(PollResult::Failed, start());
+    let traits = ProviderTraits {
+        is_rationed: true,
+        ..ProviderTraits::default()
+    };
+    let mut reloaded = ProviderSeeds::new("test", spec.to_owned(), traits);
+
+    reloaded.restore(&earlier);
+
+    assert_eq!(Vec::from_iter(reloaded.addrs()), [addr(1)]);
+    let mut discovery = Discovery::default();
+    discovery.set_providers(&[earlier.into(), reloaded.into()], start());
+    let failing = format!("{:08x}!", crc32fast::hash(spec.as_bytes()));
+    assert_eq!(discovery.announcement(), Some(failing));
 }
 
 #[expect(

@@ -1,11 +1,11 @@
 //! Tests of the intervals, and of the calls that a large fleet makes.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{net::SocketAddr, num::NonZeroU16, sync::Arc};
 
 use super::*;
 use crate::{
     membership::{Member, MemberStatus, Membership, Metadata, ReservedTag},
-    node::{Epoch, NodeId},
+    node::{Epoch, NodeId, Role},
     quorum::Quorum,
 };
 
@@ -77,11 +77,31 @@ fn fleet(members: impl IntoIterator<Item = Member>) -> Membership {
     }
 }
 
+/// Returns live servers whose provider works.
+fn servers(numbers: impl IntoIterator<Item = u16>) -> Membership {
+    fleet(numbers.into_iter().map(|number| {
+        let mut server = member(number, SPEC, PROVIDER_WORKS);
+        Arc::make_mut(&mut server.metadata).role = Role::Server;
+        server
+    }))
+}
+
+fn fail(membership: &mut Membership, number: u16, now: Instant) {
+    let member = membership.members.get_mut(&id(number)).unwrap();
+    member.status = MemberStatus::Failed;
+    member.since = now;
+}
+
 /// One agent, whose provider lists only [`SEED`].
 struct Agent {
     number: u16,
     schedule: PollSchedule,
     now: Instant,
+    expect: Option<NonZeroU16>,
+    has_cluster: bool,
+    is_voter: bool,
+    is_stale: bool,
+    is_unlisted: bool,
 }
 
 impl Agent {
@@ -90,18 +110,26 @@ impl Agent {
             number,
             schedule: PollSchedule::new(SPEC, number.into()),
             now: start(),
+            expect: None,
+            has_cluster: true,
+            is_voter: false,
+            is_stale: false,
+            is_unlisted: false,
         }
     }
 
     /// Returns the time until the next poll.
     fn update_view(&mut self, membership: &Membership) -> Duration {
-        let quorum = Quorum::forming(membership, None);
+        let quorum = Quorum {
+            stale: self.is_stale,
+            ..Quorum::forming(membership, self.expect)
+        };
         let view = PollView {
             me: id(self.number),
             membership,
             quorum: &quorum,
-            has_cluster: true,
-            is_voter: false,
+            has_cluster: self.has_cluster,
+            is_voter: self.is_voter,
             seeds: &[addr(SEED)],
         };
         self.schedule.handle_view(&view, self.now);
@@ -122,7 +150,7 @@ impl Agent {
         self.schedule.handle_poll(Poll {
             intervals,
             outcome,
-            is_unlisted: false,
+            is_unlisted: self.is_unlisted,
             began: self.now,
             ended: self.now,
         });
@@ -303,4 +331,227 @@ fn death_of_a_seed_brings_the_next_poll_forward() {
     let remaining_wait = agent.update_view(&with_seed(MemberStatus::Failed));
 
     assert_eq!(remaining_wait, SECOND, "the floor still applies");
+}
+
+/// Each range must also be used, because its jitter keeps a fleet from polling in step.
+#[test]
+fn regular_waits_fill_their_range() {
+    let frequent = PollIntervals {
+        settled: 10 * SECOND,
+        ..DNS
+    };
+    let rare = PollIntervals {
+        settled: 60 * SECOND,
+        ..DNS
+    };
+
+    // The agent has the highest id, so it is on standby among four or more.
+    for (intervals, outcome, members, shortest, longest) in [
+        (frequent, LISTED, 2, 5, 15),
+        (rare, LISTED, 4, 30, 45),
+        (DNS, PollOutcome::Failed, 2, 20, 30),
+        (EC2, LISTED, 1, 50, 55),
+        (EC2, LISTED, 3, 20, 30),
+        (EC2, LISTED, 4, 600, 1_800),
+        (EC2, PollOutcome::Failed, 4, 50, 55),
+        (EC2, PollOutcome::Failed, 200, 100, 110),
+    ] {
+        let membership = servers(1..=members);
+        let mut agent = Agent::new(members);
+        let polls_during_backoff = 10;
+
+        let waits = (0..200).map(|_| agent.poll(intervals, outcome, &membership));
+        let waits = Vec::from_iter(waits.skip(polls_during_backoff));
+
+        let case = format!("{intervals:?}, {outcome:?}, {members} members: {waits:?}");
+        let [shortest, longest] = [shortest * SECOND, longest * SECOND];
+        let margin = (longest - shortest) / 10;
+        assert!(
+            (shortest..shortest + margin).contains(waits.iter().min().unwrap()),
+            "{case}"
+        );
+        assert!(
+            (longest - margin..=longest).contains(waits.iter().max().unwrap()),
+            "{case}"
+        );
+    }
+}
+
+#[test]
+fn backoff_doubles_and_starts_again_after_a_recovery() {
+    let intervals = PollIntervals {
+        floor: 2 * SECOND,
+        ..EC2
+    };
+
+    for number in 0..20 {
+        let alone = servers([number]);
+        let mut agent = Agent::new(number);
+
+        for (outcome, shortest, longest) in [
+            (LISTED, 2, 2),
+            (LISTED, 2, 4),
+            (LISTED, 4, 8),
+            (PollOutcome::Failed, 8, 16),
+            (PollOutcome::Failed, 16, 32),
+            (PollOutcome::Failed, 50, 55),
+            (LISTED, 2, 2),
+            (PollOutcome::Throttled, 50, 55),
+        ] {
+            let wait = agent.poll(intervals, outcome, &alone);
+
+            assert!(
+                (shortest * SECOND..=longest * SECOND).contains(&wait),
+                "agent {number}, {outcome:?}: {wait:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn only_a_new_loss_of_a_seed_or_voter_brings_the_poll_forward() {
+    let voter = 3;
+    let observer = 4;
+    let mut membership = servers([ME, PEER, voter]);
+    for number in [SEED, observer] {
+        membership
+            .members
+            .insert(id(number), member(number, SPEC, PROVIDER_WORKS));
+    }
+    let mut agent = Agent::new(ME);
+
+    for (lost, is_brought_forward) in [
+        (observer, false),
+        (voter, true),
+        (SEED, true),
+        (SEED, false),
+    ] {
+        let regular_wait = agent.poll(DNS, LISTED, &membership);
+
+        fail(&mut membership, lost, agent.now);
+
+        let expected = if is_brought_forward {
+            DNS.floor
+        } else {
+            regular_wait
+        };
+        assert_eq!(agent.update_view(&membership), expected, "member {lost}");
+    }
+}
+
+#[test]
+fn request_brings_the_poll_forward_unless_it_is_answered_or_left_to_others() {
+    let on_standby = 4;
+    let membership = servers(1..=4);
+
+    for (case, number, outcome, is_newer_than_poll, is_granted) in [
+        ("on duty", ME, LISTED, true, true),
+        ("already answered", ME, LISTED, false, false),
+        ("on standby", on_standby, LISTED, true, false),
+        ("throttled", ME, PollOutcome::Throttled, true, false),
+    ] {
+        let mut agent = Agent::new(number);
+        agent.poll(EC2, LISTED, &membership);
+        let regular_wait = agent.poll(EC2, outcome, &membership);
+        let asked_at = if is_newer_than_poll {
+            agent.now + SECOND
+        } else {
+            agent.now - SECOND
+        };
+
+        agent.schedule.handle_request(asked_at);
+
+        let expected = if is_granted { EC2.floor } else { regular_wait };
+        assert_eq!(agent.update_view(&membership), expected, "{case}");
+    }
+}
+
+#[test]
+fn agent_with_a_stale_view_searches_two_seconds_after_the_last_message() {
+    let mut membership = servers([ME, PEER]);
+    let mut agent = Agent::new(ME);
+    let regular_wait = agent.poll(DNS, LISTED, &membership);
+    membership.members.get_mut(&id(PEER)).unwrap().last_heard = Some(agent.now);
+    agent.is_stale = true;
+
+    agent.now += SECOND;
+    assert_eq!(agent.update_view(&membership), regular_wait - SECOND);
+
+    agent.now += SECOND;
+    let wait = agent.update_view(&membership);
+    assert!((SECOND..=5 * SECOND).contains(&wait), "{wait:?}");
+}
+
+#[test]
+fn server_searches_until_it_has_its_expected_peers_and_a_cluster() {
+    let membership = servers([ME, PEER]);
+
+    for (expect, has_cluster, duty) in [
+        (2, true, Duty::Polling),
+        (2, false, Duty::Searching),
+        (3, true, Duty::Searching),
+        (0, false, Duty::Polling),
+    ] {
+        let mut agent = Agent::new(ME);
+        agent.expect = NonZeroU16::new(expect);
+        agent.has_cluster = has_cluster;
+
+        agent.poll(EC2, LISTED, &membership);
+
+        assert_eq!(agent.schedule.duty, duty, "{expect}, {has_cluster}");
+    }
+}
+
+#[test]
+fn voter_leaves_standby_for_an_hour_after_another_has_gone_missing() {
+    let standby = Duty::Standby { group_size: 4 };
+
+    for (is_voter, missing_seconds, duty) in [
+        (true, 3_599, Duty::Polling),
+        (true, 3_600, standby),
+        (false, 0, standby),
+    ] {
+        let mut membership = servers(1..=5);
+        let mut agent = Agent::new(4);
+        agent.is_voter = is_voter;
+        fail(&mut membership, 5, agent.now);
+        agent.now += missing_seconds * SECOND;
+
+        agent.poll(EC2, LISTED, &membership);
+
+        assert_eq!(agent.schedule.duty, duty, "{is_voter}, {missing_seconds} s");
+    }
+}
+
+#[test]
+fn only_an_unlisted_server_that_may_vote_polls_below_the_floor() {
+    let pair = servers([ME, PEER]);
+    let observers = fleet([ME, PEER].map(|number| member(number, SPEC, PROVIDER_WORKS)));
+
+    for (case, membership, has_cluster, outcome, hurries) in [
+        ("server", &pair, true, LISTED, true),
+        ("observer", &observers, true, LISTED, false),
+        ("no cluster to join", &pair, false, LISTED, false),
+        ("failed poll", &pair, true, PollOutcome::Failed, false),
+    ] {
+        let mut agent = Agent::new(ME);
+        agent.is_unlisted = true;
+        agent.has_cluster = has_cluster;
+
+        let wait = agent.poll(EC2, outcome, membership);
+
+        assert_eq!(wait < EC2.floor, hurries, "{case}: {wait:?}");
+    }
+}
+
+#[test]
+fn unlisted_server_hurries_less_with_time_and_in_a_large_fleet() {
+    let mut agent = Agent::new(ME);
+    agent.is_unlisted = true;
+    let began = agent.now;
+
+    assert_eq!(agent.poll(EC2, LISTED, &servers(1..=100)), 10 * SECOND);
+
+    let wait = agent.poll(EC2, LISTED, &servers([ME, PEER]));
+    assert_eq!(wait, (agent.now - began) / 4);
 }

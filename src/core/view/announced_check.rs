@@ -162,4 +162,13 @@ mod tests {
 
         assert_eq!(encode(&checks).unwrap(), "a=http,timeout=30000/up");
     }
+
+    #[test]
+    fn path_may_have_up_to_128_characters() {
+        for (length, accepted) in [(128, 1), (129, 0)] {
+            let checks = decode(&format!("a=http/{}", "x".repeat(length - 1)));
+
+            assert_eq!(checks.len(), accepted, "{length}");
+        }
+    }
 }

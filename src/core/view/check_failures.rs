@@ -129,9 +129,12 @@ impl AnnouncedFailure {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use FailureKind::{Refused, Status, Timeout};
 
     use super::*;
+    use crate::view::tests::{start_time, web_server};
 
     #[test]
     fn every_kind_survives_the_tag() {
@@ -167,5 +170,15 @@ mod tests {
         let announced = [Status(503); 5].map(|kind| failure.handle_failure(kind));
 
         assert_eq!(announced, [Refused, Refused, Refused, Refused, Status(503)]);
+    }
+
+    #[test]
+    fn kind_is_shown_only_while_its_check_fails() {
+        let mut member = web_server(2, start_time());
+        let tags = &mut Arc::make_mut(&mut member.metadata).tags;
+        ReservedTag::Checks.write(tags, Some("db=passing,web=failing"));
+        ReservedTag::CheckFailures.write(tags, Some("api=tls,db=timeout,web=refused"));
+
+        assert_eq!(of(&member), [("web".parse().unwrap(), Refused)].into());
     }
 }

@@ -107,4 +107,21 @@ mod tests {
         assert!(pacer.poll(Some(ListChange::NewLeader), Activity::Unsettled, now));
         assert!(pacer.poll(Some(ListChange::NewLeader), Activity::Unsettled, now));
     }
+
+    #[test]
+    fn change_waits_up_to_two_seconds_for_others_and_then_pauses_for_one() {
+        let start = start_time();
+        let second = Duration::from_secs(1);
+        let mut pacer = ListPacer::default();
+        let change = Some(ListChange::Members);
+
+        assert!(!pacer.poll(change, Activity::Unsettled, start));
+        assert_eq!(pacer.deadline(), Some(start + 2 * second));
+
+        assert!(pacer.poll(change, Activity::Calm, start + second));
+        assert_eq!(pacer.deadline(), None);
+
+        assert!(!pacer.poll(change, Activity::Calm, start + second));
+        assert_eq!(pacer.deadline(), Some(start + 2 * second));
+    }
 }

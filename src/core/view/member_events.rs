@@ -257,10 +257,14 @@ fn is_updated(before: &Member, after: &Member) -> bool {
 #[cfg(test)]
 mod tests {
     use super::{
-        MemberChange::{Failed, Joined, Left},
+        MemberChange::{Failed, Joined, Left, Removed, Updated},
         *,
     };
-    use crate::view::tests::{start_time, web_server};
+    use crate::view::{
+        Completeness::{self, Complete, CutOff},
+        UsableMember, UsableServer,
+        tests::{start_time, web_server},
+    };
 
     #[test]
     fn predecessor_with_the_same_name_and_address_departs_first_and_only_once() {
@@ -307,6 +311,159 @@ mod tests {
         );
     }
 
+    #[test]
+    fn each_change_of_status_is_reported_once() {
+        let alive = web_server(2, start_time());
+        let failed = failed(&alive);
+        let left = Member {
+            status: MemberStatus::Left,
+            ..alive.clone()
+        };
+        let suspect = Member {
+            status: MemberStatus::Suspect,
+            ..alive.clone()
+        };
+        let mut restarted = alive.clone();
+        restarted.epoch.0 += 1;
+
+        for (before, after, expected) in [
+            (None, Some(&alive), vec![Joined]),
+            (None, Some(&failed), vec![]),
+            (Some(&alive), Some(&suspect), vec![]),
+            (Some(&alive), Some(&restarted), vec![Joined]),
+            (Some(&alive), Some(&failed), vec![Failed]),
+            (Some(&alive), Some(&left), vec![Left]),
+            (Some(&alive), None, vec![Failed, Removed]),
+            (Some(&failed), Some(&alive), vec![Joined]),
+            (Some(&failed), Some(&left), vec![Left]),
+            (Some(&failed), None, vec![Removed]),
+        ] {
+            let reported = changes(before.as_slice(), after.as_slice());
+
+            let expected = Vec::from_iter(expected.into_iter().map(|change| (change, alive.id)));
+            assert_eq!(reported, expected, "{before:?} to {after:?}");
+        }
+    }
+
+    #[test]
+    fn only_changes_that_clients_can_see_are_updates() {
+        let before = web_server(2, start_time());
+        let with_tag = |key: &str| {
+            let mut after = before.clone();
+            let tags = &mut Arc::make_mut(&mut after.metadata).tags;
+            tags.insert(key.parse().unwrap(), "new".to_owned());
+            after
+        };
+        let mut without_endpoints = before.clone();
+        Arc::make_mut(&mut without_endpoints.metadata)
+            .endpoints
+            .clear();
+        let mut restarted = with_tag("tier");
+        restarted.epoch.0 += 1;
+
+        for (case, after, expected) in [
+            ("endpoint", without_endpoints, Some(Updated)),
+            ("tag", with_tag("tier"), Some(Updated)),
+            ("check", with_tag(ReservedTag::Checks.name()), Some(Updated)),
+            ("internal tag", with_tag(ReservedTag::Seeds.name()), None),
+            ("restart", restarted, Some(Joined)),
+        ] {
+            let expected = expected.map(|change| (change, before.id));
+
+            assert_eq!(
+                changes(&[&before], &[&after]),
+                expected.as_slice(),
+                "{case}"
+            );
+        }
+    }
+
+    #[test]
+    fn failure_is_withheld_only_while_an_incomplete_view_lists_the_member() {
+        let alive = web_server(2, start_time());
+        let failed = failed(&alive);
+
+        for (case, member, view, is_admitted) in [
+            ("in doubt", &failed, view(CutOff, &[&failed]), false),
+            ("service is down", &failed, view(CutOff, &[]), true),
+            ("complete view", &failed, view(Complete, &[&failed]), true),
+            ("has a successor", &alive, view(CutOff, &[&alive]), true),
+        ] {
+            let mut gate = HandlerGate::default();
+
+            assert_eq!(gate.admit(Failed, member, (), &view), is_admitted, "{case}");
+        }
+    }
+
+    #[test]
+    fn withheld_failure_is_released_once_when_it_is_confirmed() {
+        let alive = web_server(2, start_time());
+        let failed = failed(&alive);
+        let in_doubt = view(CutOff, &[&failed]);
+        let complete = view(Complete, &[]);
+        let mut gate = HandlerGate::default();
+        gate.admit(Failed, &failed, (), &in_doubt);
+
+        assert_eq!(gate.release(&membership(&[&failed]), &in_doubt), []);
+        assert_eq!(gate.release(&membership(&[&alive]), &complete), []);
+
+        assert_eq!(
+            gate.release(&membership(&[&failed]), &complete),
+            [(Failed, failed.clone(), ())]
+        );
+        assert_eq!(gate.release(&membership(&[&failed]), &complete), []);
+    }
+
+    #[test]
+    fn withheld_failure_is_dropped_if_the_member_leaves_or_its_name_returns() {
+        let alive = web_server(2, start_time());
+        let other = web_server(3, alive.since);
+        let namesake = Member {
+            metadata: alive.metadata.clone(),
+            ..other.clone()
+        };
+        let renamed = Member {
+            id: alive.id,
+            ..other.clone()
+        };
+        let in_doubt = view(CutOff, &[&alive]);
+
+        for (case, change, member, remaining) in [
+            ("it leaves", Left, &alive, 0),
+            ("it joins under another name", Joined, &renamed, 0),
+            ("a namesake joins", Joined, &namesake, 0),
+            ("another leaves", Left, &other, 1),
+            ("another joins", Joined, &other, 1),
+        ] {
+            let mut gate = HandlerGate::default();
+            gate.admit(Failed, &failed(&alive), (), &in_doubt);
+
+            assert!(gate.admit(change, member, (), &in_doubt), "{case}");
+
+            let released = gate.release(&membership(&[]), &view(Complete, &[]));
+            assert_eq!(released.len(), remaining, "{case}");
+        }
+    }
+
+    fn view(completeness: Completeness, members: &[&Member]) -> View {
+        let usable = members.iter().map(|member| UsableMember {
+            role: member.role,
+            is_draining: false,
+            server: UsableServer::of(member, None).into(),
+        });
+        View::new(completeness, usable.collect())
+    }
+
+    fn membership(members: &[&Member]) -> Membership {
+        Membership {
+            index: 0,
+            members: members
+                .iter()
+                .map(|member| (member.id, Member::clone(member)))
+                .collect(),
+        }
+    }
+
     fn failed(member: &Member) -> Member {
         Member {
             status: MemberStatus::Failed,
@@ -315,13 +472,7 @@ mod tests {
     }
 
     fn changes(before: &[&Member], after: &[&Member]) -> Vec<(MemberChange, NodeId)> {
-        let [before, after] = [before, after].map(|members| Membership {
-            index: 0,
-            members: members
-                .iter()
-                .map(|member| (member.id, Member::clone(member)))
-                .collect(),
-        });
+        let [before, after] = [before, after].map(membership);
         let me = web_server(1, start_time()).id;
 
         between(&before, &after, me)

@@ -9,7 +9,8 @@ use std::{
 
 use super::{
     Completeness::{self, Complete, CutOff, Joining},
-    ViewInputs, ViewTracker,
+    UsableMember, ViewInputs, ViewTracker,
+    list_pacer::Activity::{AfterFailure, Calm, Unsettled},
     probe::{
         Probe, ProbeKind,
         ProbeOutcome::{self, Connected, Hung, Refused, Status, Unreachable},
@@ -20,7 +21,7 @@ use crate::{
     gossip::Peer,
     membership::{
         Member,
-        MemberStatus::{self, Alive, Failed, Left},
+        MemberStatus::{self, Alive, Failed, Left, Suspect},
         Membership, Metadata, ReservedTag,
     },
     node::{Epoch, NodeId, Role},
@@ -451,7 +452,7 @@ fn agent_without_a_network_drops_all_members_at_the_same_time() {
     let mut agent = TestAgent::with_live_peers([2, 3, 4]);
     agent.service_probe_result = Unreachable;
     for peer in [2, 3] {
-        agent.set_peer_status(peer, MemberStatus::Suspect);
+        agent.set_peer_status(peer, Suspect);
         agent.advance_seconds(1);
     }
 
@@ -469,6 +470,7 @@ fn only_a_full_check_brings_a_stopped_service_back() {
     for (check, outcome, returns) in [
         ("web=http/health", Status(200), true),
         ("web=http/health", Status(403), false),
+        ("web=https/health", OPEN, false),
         ("web=http", Status(200), false),
         ("web=tcp", OPEN, false),
     ] {
@@ -504,10 +506,449 @@ fn verdict_keeps_a_server_beside_a_frozen_agent_beyond_the_hold() {
     assert_eq!(agent.view_members(), [THIS_AGENT, 2, 3]);
 }
 
+#[test]
+fn update_reports_each_change_once() {
+    let mut agent = TestAgent::with_live_peers([2]);
+    assert!(!agent.update_tracker());
+    assert!(!agent.tracker.is_listed(id(3)));
+
+    agent.member(3);
+    assert!(agent.update_tracker());
+    assert!(!agent.update_tracker());
+    assert!(agent.tracker.is_listed(id(3)));
+}
+
+#[test]
+fn suspicion_or_failure_disturbs_the_fleet_for_five_seconds() {
+    for (status, outcome, at_first, afterwards) in [
+        (Alive, OPEN, Calm, Calm),
+        (Suspect, OPEN, Unsettled, Calm),
+        (Failed, OPEN, AfterFailure, Calm),
+        (Failed, Connected, Unsettled, Unsettled),
+        (Left, Refused, Calm, Calm),
+        (Left, Unreachable, AfterFailure, Calm),
+    ] {
+        let case = format!("{status:?}, {outcome:?}");
+        let mut agent = TestAgent::with_live_peers([2, 3]);
+        agent.service_probe_result = outcome;
+
+        agent.set_peer_status(3, status);
+        agent.advance_seconds(4);
+        assert_eq!(agent.tracker.activity(), at_first, "{case}");
+
+        agent.advance_seconds(1);
+        assert_eq!(agent.tracker.activity(), afterwards, "{case}");
+    }
+}
+
+#[test]
+fn agent_that_hears_nobody_expects_dropped_members_back_unless_it_is_the_sole_survivor() {
+    let plain_host = 3;
+
+    for (outcome, listed, activity, is_sole_survivor) in [
+        (OPEN, vec![THIS_AGENT, 2], Unsettled, false),
+        (Refused, vec![THIS_AGENT], Calm, true),
+    ] {
+        let mut agent = TestAgent::with_live_peers([2, plain_host]);
+        agent.metadata(plain_host).endpoints.clear();
+        agent.service_probe_result = outcome;
+        agent.gossip_probe_result = Refused;
+
+        agent.is_stale = true;
+        agent.advance_seconds(10);
+
+        assert_eq!(agent.view_members(), listed, "{outcome:?}");
+        assert_eq!(agent.tracker.activity(), activity, "{outcome:?}");
+        assert_eq!(
+            agent.tracker.current().is_sole_survivor,
+            is_sole_survivor,
+            "{outcome:?}"
+        );
+    }
+}
+
+#[test]
+fn stale_gossip_cuts_an_agent_off_two_seconds_after_the_last_message() {
+    let mut agent = TestAgent::with_live_peers([2, 3]);
+    agent.member(2).last_heard = Some(agent.now);
+    agent.is_stale = true;
+
+    agent.advance_seconds(1);
+    assert_eq!(agent.view_completeness(), Complete);
+
+    agent.advance_seconds(1);
+    assert_eq!(agent.view_completeness(), CutOff);
+}
+
+/// Gossip has listed all three peers as alive throughout, so only news shows which of them still are.
+#[test]
+fn member_returns_after_a_loss_of_contact_with_news_or_after_five_seconds() {
+    let heard_peer = 2;
+    let refuting_peer = 3;
+    let silent_peer = 4;
+    let mut agent = TestAgent::with_live_peers([heard_peer, refuting_peer, silent_peer]);
+    agent.member(silent_peer).last_heard = Some(agent.now);
+    agent.service_probe_result = Unreachable;
+    agent.is_stale = true;
+    agent.advance_seconds(10);
+    assert_eq!(agent.view_members(), [THIS_AGENT]);
+
+    agent.is_stale = false;
+    agent.member(heard_peer).last_heard = Some(agent.now);
+    agent.member(refuting_peer).since = agent.now;
+    agent.advance_seconds(2);
+    assert_eq!(agent.view_completeness(), CutOff);
+
+    agent.advance_seconds(2);
+    assert_eq!(agent.view_completeness(), Complete);
+    assert_eq!(
+        agent.view_members(),
+        [THIS_AGENT, heard_peer, refuting_peer]
+    );
+
+    agent.advance_seconds(1);
+    assert_eq!(
+        agent.view_members(),
+        [THIS_AGENT, heard_peer, refuting_peer, silent_peer]
+    );
+}
+
+#[test]
+fn agent_is_cut_off_only_if_failed_members_with_services_outnumber_the_live_ones() {
+    for (last_peer, expected) in [(4, Complete), (5, CutOff)] {
+        let mut agent = TestAgent::with_live_peers(2..=last_peer);
+
+        agent.set_peer_statuses(3..=last_peer, Failed);
+
+        assert_eq!(agent.view_completeness(), expected, "{last_peer} members");
+    }
+}
+
+#[test]
+fn sole_survivor_doubts_its_network_for_exactly_five_minutes() {
+    let last_doubt_seconds = 299;
+    let arrival_timeout_seconds = 3;
+    let mut agent = TestAgent::with_live_peers([2]);
+    agent.service_probe_result = Unreachable;
+    agent.set_peer_status(2, Failed);
+
+    agent.advance_seconds(last_doubt_seconds + arrival_timeout_seconds - 1);
+    assert_eq!(agent.view_completeness(), CutOff);
+
+    agent.advance_seconds(1);
+    assert_eq!(agent.view_completeness(), Complete);
+}
+
+#[test]
+fn reaped_member_stays_listed_only_while_the_agent_is_cut_off() {
+    for (failed_peers, expected) in [
+        (3..=3, vec![THIS_AGENT, 2]),
+        (2..=3, vec![THIS_AGENT, 2, 3]),
+    ] {
+        let mut agent = TestAgent::with_live_peers([2, 3]);
+        agent.set_peer_statuses(failed_peers.clone(), Failed);
+
+        agent.membership.members.remove(&id(3));
+        agent.advance_seconds(1);
+
+        assert_eq!(agent.view_members(), expected, "{failed_peers:?}");
+    }
+}
+
+/// A peer that started over a minute before this agent has not restarted with it, and so knows all members.
+#[test]
+fn joining_agent_waits_less_if_it_meets_a_senior_member() {
+    for (remembered, seed, head_start_ms, wait_seconds) in [
+        (2, 2, 0, 0),
+        (2, 3, 60_000, 3),
+        (2, 3, 60_001, 0),
+        (3, 2, 60_000, 15),
+        (3, 2, 60_001, 3),
+    ] {
+        let mut agent = TestAgent::restarted_remembering([remembered]);
+        agent.set_discovered_seeds("aws", vec![addr(seed)]);
+        agent.epoch = Epoch(agent.member(2).epoch.0 + head_start_ms);
+        agent.member(THIS_AGENT).epoch = agent.epoch;
+        agent.update_view();
+
+        for second in 0..=wait_seconds {
+            assert_eq!(
+                agent.tracker.current().is_complete(),
+                second == wait_seconds,
+                "remembers {remembered}, seed {seed}, {head_start_ms} ms, at {second} s"
+            );
+            agent.advance_seconds(1);
+        }
+    }
+}
+
+#[test]
+fn joining_ends_after_a_minute_although_members_keep_arriving() {
+    let mut agent = TestAgent::restarted_remembering(2..=10);
+    for peer in 2..=6 {
+        agent.advance_seconds(10);
+        agent.set_peer_status(peer, Alive);
+    }
+
+    agent.advance_seconds(9);
+    assert_eq!(agent.view_completeness(), Joining);
+
+    agent.advance_seconds(1);
+    assert_eq!(agent.view_completeness(), Complete);
+}
+
+#[test]
+fn placeholder_delays_the_join_but_never_replaces_known_metadata() {
+    let known = web_server(2, start_time()).metadata;
+    let mut agent = TestAgent::restarted_remembering([2]);
+    *agent.metadata(2) = Metadata::placeholder(id(2));
+    agent.update_view();
+    assert_eq!(agent.view_completeness(), Joining);
+
+    agent.member(2).metadata = known.clone();
+    agent.update_view();
+    assert_eq!(agent.view_completeness(), Complete);
+
+    *agent.metadata(2) = Metadata::placeholder(id(2));
+    agent.update_view();
+    assert_eq!(agent.listed(2).name, known.name);
+}
+
+#[test]
+fn view_follows_a_members_new_address() {
+    let mut agent = TestAgent::with_live_peers([2]);
+
+    agent.member(2).addr = addr(9);
+    agent.update_view();
+
+    assert_eq!(agent.listed(2).ip, addr(9).ip());
+}
+
+#[test]
+fn suspect_member_gets_a_new_grace_period_only_if_it_has_restarted() {
+    for has_restarted in [false, true] {
+        let mut agent = TestAgent::with_live_peers([2, 3]);
+        agent.service_probe_result = Unreachable;
+        agent.set_peer_status(3, Suspect);
+        agent.advance_seconds(5);
+
+        agent.member(3).degraded = true;
+        agent.member(3).epoch.0 += u64::from(has_restarted);
+        agent.update_view();
+
+        assert_eq!(agent.tracker.is_listed(id(3)), has_restarted);
+    }
+}
+
+#[test]
+fn waits_for_a_silent_host_grow_with_its_round_trip_time() {
+    let millis = Duration::from_millis;
+    let mut agent = TestAgent::with_live_peers([2, 3]);
+    agent.member(3).rtt = Some(millis(100));
+    agent.member(3).status = Failed;
+    agent.update_tracker();
+    assert_eq!(agent.tracker.next_probe(), Some(agent.now));
+    assert_eq!(agent.tracker.next_update(), Some(agent.now + millis(5_000)));
+
+    let probes = agent.tracker.poll_probes(agent.now);
+    assert_eq!(probes[0].connect_timeout(), millis(1_500 + 2 * 100));
+    assert_eq!(probes[0].response_timeout(), millis(2_000 + 3 * 100));
+    assert!(agent.tracker.is_probing());
+
+    let deadline = agent.now + millis(250 + 2 * 100);
+    assert_eq!(agent.tracker.next_update(), Some(deadline));
+    for (now, is_listed) in [(deadline - millis(1), true), (deadline, false)] {
+        agent.now = now;
+        agent.update_tracker();
+
+        assert_eq!(agent.tracker.is_listed(id(3)), is_listed);
+        assert!(agent.tracker.next_update() > Some(now));
+    }
+}
+
+#[test]
+fn probe_asks_for_an_update_only_if_its_outcome_is_news() {
+    for (service_outcome, agent_outcome, is_news) in [
+        (OPEN, Refused, false),
+        (Refused, Refused, true),
+        (OPEN, ProbeOutcome::Closed, true),
+    ] {
+        let mut agent = TestAgent::with_live_peers([2, 3]);
+        agent.gossip_probe_result = Refused;
+        agent.set_peer_status(3, Failed);
+        agent.now += Duration::from_secs(2);
+
+        let [of_service, of_agent] = agent.tracker.poll_probes(agent.now).try_into().unwrap();
+        agent
+            .tracker
+            .handle_probe(of_service.id, service_outcome, agent.now);
+        agent
+            .tracker
+            .handle_probe(of_agent.id, agent_outcome, agent.now);
+
+        assert_eq!(
+            agent.tracker.next_update() == Some(agent.now),
+            is_news,
+            "{service_outcome:?}, {agent_outcome:?}"
+        );
+    }
+}
+
+#[test]
+fn probe_interval_grows_to_two_seconds_or_to_five_without_a_check() {
+    let step = Duration::from_millis(200);
+
+    for (check, longest_in_steps) in [("web=tcp", 10), ("", 25)] {
+        let mut agent = TestAgent::with_live_peers([2, 3]);
+        agent.announce_check(3, check);
+        agent.set_peer_status(3, Failed);
+
+        for steps in (1..=longest_in_steps).chain([longest_in_steps]) {
+            agent.started.clear();
+            agent.now += step * steps - Duration::from_millis(1);
+            agent.update_view();
+            assert_eq!(agent.service_probes().len(), 0, "{check}: {steps}");
+
+            agent.now += Duration::from_millis(1);
+            agent.update_view();
+            assert_eq!(agent.service_probes().len(), 1, "{check}: {steps}");
+        }
+    }
+}
+
+#[test]
+fn service_returns_by_itself_only_if_its_host_was_silent_for_less_than_fifteen_seconds() {
+    for (silent_seconds, returns) in [(13, true), (15, false)] {
+        let mut agent = TestAgent::with_live_peers([2, 3]);
+        agent.announce_check(3, "web=http/health");
+        agent.service_probe_result = Unreachable;
+        agent.set_peer_status(3, Failed);
+        agent.advance_seconds(silent_seconds);
+
+        agent.service_probe_result = Status(200);
+        agent.advance_seconds(2);
+
+        assert_eq!(
+            agent.tracker.is_listed(id(3)),
+            returns,
+            "{silent_seconds} s"
+        );
+    }
+}
+
+/// A closed port at the agent's address says nothing about an endpoint on another host, unless it was open before.
+#[test]
+fn endpoint_on_another_host_outlives_a_closed_port_for_five_seconds() {
+    for (endpoint, first_outcome, stays) in [
+        ("10.9.9.9:80", Refused, true),
+        ("other.example:80", Refused, true),
+        ("10.9.9.9:80", OPEN, false),
+        ("10.0.0.3:80", Refused, false),
+        ("0.0.0.0:80", Refused, false),
+    ] {
+        let case = format!("{endpoint}, {first_outcome:?}");
+        let mut agent = TestAgent::with_live_peers([2, 3]);
+        agent.metadata(3).endpoints = [("web".parse().unwrap(), endpoint.to_owned())].into();
+        agent.service_probe_result = first_outcome;
+        agent.set_peer_status(3, Failed);
+
+        agent.service_probe_result = Refused;
+        agent.advance_seconds(4);
+        assert_eq!(agent.tracker.is_listed(id(3)), stays, "{case}");
+
+        agent.advance_seconds(1);
+        assert_eq!(agent.view_members(), [THIS_AGENT, 2], "{case}");
+    }
+}
+
+#[test]
+fn dropped_endpoint_counts_as_a_failing_check_only_if_it_had_one() {
+    for (results, has_failing_check) in [("web=passing", true), ("db=passing", false)] {
+        let mut agent = TestAgent::with_live_peers([2, 3]);
+        let metadata = agent.metadata(3);
+        metadata
+            .endpoints
+            .insert("db".parse().unwrap(), "10.9.9.9:5432".to_owned());
+        ReservedTag::Checks.write(&mut metadata.tags, Some(results));
+        agent.service_probe_result = Refused;
+
+        agent.set_peer_status(3, Failed);
+
+        let listed = agent.listed(3);
+        let names = Vec::from_iter(listed.endpoints.keys().map(ToString::to_string));
+        assert_eq!(names, ["db"], "{results}");
+        assert_eq!(listed.has_failing_check, has_failing_check, "{results}");
+    }
+}
+
+/// A cloud's metadata service has a link-local address.
+#[test]
+fn previous_run_vouches_for_a_departed_members_address_unless_it_is_link_local() {
+    for (peer_addr, sends_request) in [
+        ("10.0.0.3:7946", true),
+        ("169.254.0.3:7946", false),
+        ("[::ffff:169.254.0.3]:7946", false),
+        ("[fe80::3]:7946", false),
+    ] {
+        let peer_addr = peer_addr.parse().unwrap();
+        let mut agent = TestAgent::restarted_remembering([]);
+        agent.tracker = ViewTracker::new(&[(peer_addr, id(3))].into(), agent.now);
+        agent.are_addresses_proven = false;
+        agent.member(3).addr = peer_addr;
+        agent.member(3).status = Left;
+
+        agent.announce_check(3, "web=http/health");
+
+        let kind = &agent.service_probes()[0].kind;
+        assert_eq!(*kind != ProbeKind::Port, sends_request, "{peer_addr}");
+    }
+}
+
+#[test]
+fn proof_of_an_address_lasts_until_the_member_moves() {
+    for (host, sends_request) in [(3, true), (9, false)] {
+        let mut agent = TestAgent::with_live_peers([2, 3]);
+        agent.announce_check(3, "web=http/health");
+        agent.are_addresses_proven = false;
+        agent.member(3).addr = addr(host);
+
+        agent.set_peer_status(3, Failed);
+
+        let kind = &agent.service_probes()[0].kind;
+        assert_eq!(*kind != ProbeKind::Port, sends_request, "host {host}");
+    }
+}
+
+#[test]
+fn long_silence_is_excused_only_if_the_agent_is_cut_off_and_the_service_had_responded() {
+    for (failed_peers, first_outcome, returns) in [
+        (2..=3, Status(200), true),
+        (2..=3, Unreachable, false),
+        (3..=3, Status(200), false),
+    ] {
+        let mut agent = TestAgent::with_live_peers([2, 3]);
+        agent.announce_check(3, "web=http/health");
+        agent.service_probe_result = first_outcome;
+        agent.set_peer_statuses(failed_peers.clone(), Failed);
+
+        agent.service_probe_result = Unreachable;
+        agent.advance_seconds(30);
+        agent.service_probe_result = Status(200);
+        agent.advance_seconds(2);
+
+        assert_eq!(
+            agent.tracker.is_listed(id(3)),
+            returns,
+            "{failed_peers:?}, {first_outcome:?}"
+        );
+    }
+}
+
 /// The agent on the first of several numbered web servers.
 struct TestAgent {
     tracker: ViewTracker,
     now: Instant,
+    epoch: Epoch,
     membership: Membership,
     providers: Vec<Arc<ProviderSeeds>>,
     has_joined: bool,
@@ -539,6 +980,7 @@ impl TestAgent {
         let mut agent = Self {
             tracker: ViewTracker::new(&remembered, now),
             now,
+            epoch: Epoch(1),
             membership: Membership::default(),
             providers: Vec::new(),
             has_joined: true,
@@ -612,9 +1054,10 @@ impl TestAgent {
         self.update_tracker();
     }
 
-    fn update_tracker(&mut self) {
+    /// Returns true if the view has changed.
+    fn update_tracker(&mut self) -> bool {
         let inputs = ViewInputs {
-            me: &Peer::new(id(THIS_AGENT), addr(THIS_AGENT), Epoch(1), 0),
+            me: &Peer::new(id(THIS_AGENT), addr(THIS_AGENT), self.epoch, 0),
             membership: &self.membership,
             has_joined: self.has_joined,
             is_stale: self.is_stale,
@@ -623,7 +1066,7 @@ impl TestAgent {
             has_clients: self.has_clients,
             confirmed_servers: &self.confirmed_servers,
         };
-        self.tracker.update(&inputs, self.now);
+        self.tracker.update(&inputs, self.now)
     }
 
     fn set_discovered_seeds(&mut self, provider: &'static str, addrs: Vec<SocketAddr>) {
@@ -646,6 +1089,10 @@ impl TestAgent {
             .iter()
             .filter(|probe| probe.kind != ProbeKind::Agent)
             .collect()
+    }
+
+    fn listed(&self, number: u8) -> &UsableMember {
+        self.tracker.current().member(id(number)).unwrap()
     }
 
     fn view_completeness(&self) -> Completeness {

@@ -347,4 +347,24 @@ mod tests {
         assert_eq!(json(&parsed), body);
         parsed
     }
+
+    #[test]
+    fn any_single_filter_bypasses_the_cached_list() {
+        for (filters, is_empty) in [
+            ("", true),
+            ("status=alive", false),
+            ("role=server", false),
+            ("tag=zone=a", false),
+            ("datacenter=west", false),
+        ] {
+            let uri = format!("/?{filters}").parse().unwrap();
+            let query = Query::parse(&uri, &["status", "role", "tag", "datacenter"]).unwrap();
+
+            assert_eq!(
+                Filter::from_query(&query).unwrap().is_empty(),
+                is_empty,
+                "{filters}"
+            );
+        }
+    }
 }

@@ -209,6 +209,27 @@ async fn edns_is_not_used_again_with_a_server_that_ignores_it() {
     assert_eq!(with_edns[0].name, names[0]);
 }
 
+#[tokio::test]
+async fn edns_stays_in_use_with_a_server_that_supports_it() {
+    // A retry without EDNS would otherwise follow if a busy host delays a response.
+    let timeouts = DnsQueryTimeouts {
+        failover_delay: Duration::from_secs(60),
+        ..DEFAULT_TIMEOUTS
+    };
+    let server = NameServer::start(Behaviour::Good);
+    let client = NameServerPool::new(
+        Arc::new(SocketDnsNetwork),
+        Transport::Udp,
+        timeouts,
+        [server.addr],
+    );
+
+    let names = resolve_twenty_names_in_turn(&client).await;
+
+    let uses_edns = Vec::from_iter(server.queries().iter().map(|query| query.has_edns));
+    assert_eq!(uses_edns, vec![true; names.len()]);
+}
+
 async fn resolve_twenty_names_in_turn(servers: &NameServerPool) -> Vec<Name> {
     let names: Vec<_> = (0..20)
         .map(|n| Name::from_ascii(format!("m{n}.test.")).unwrap())
