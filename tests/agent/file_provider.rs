@@ -49,6 +49,24 @@ fn failure_is_logged_once_although_its_message_changes() {
     assert_eq!(agent.log().matches("the provider failed;").count(), 1);
 }
 
+#[test]
+fn warning_is_logged_once_while_the_addresses_change() {
+    let addrs = addrs(2).0;
+    let dir = TestDir::new();
+    let with_invalid_entry = |addr: &str| format!("node:x {addr}");
+    let path = dir.file("seeds", &with_invalid_entry(&addrs[0]));
+    let agent = AgentProcess::start(&["--retry-join", &format!("provider=file path={path}")]);
+    await_log(&agent, "are incomplete");
+
+    fs::rename(dir.file("next", &with_invalid_entry(&addrs[1])), &path).unwrap();
+    await_log(&agent, &format!("[{}:7946]", addrs[1]));
+    // Once this poll is in the log, so is everything about the previous one.
+    fs::rename(dir.file("next", "[]"), &path).unwrap();
+    await_log(&agent, "provider finds no host");
+
+    assert_eq!(agent.log().matches("are incomplete").count(), 1);
+}
+
 fn await_log(agent: &AgentProcess, text: &str) {
     poll_until(Duration::from_secs(60), || {
         let log = agent.log();
