@@ -1,6 +1,9 @@
 """RabbitMQ: an interrupted bootstrap, connection errors, small replica counts, and data that exists on only one node."""
 
+import shlex
+
 import pytest
+from cluster import documented
 from hosts import consistently, eventually
 
 
@@ -122,3 +125,38 @@ def test_small_queues_move_and_the_last_copy_is_kept(new_cluster, version):
     leader.check(f"chronik-agent voters remove {dying.name} --i-will-lose-data --yes")
     cluster.wait_for_voters()
     eventually(rabbit.check_replicas)
+
+
+@pytest.mark.nightly
+def test_deposed_queue_leader_does_not_justify_a_removal(new_cluster):
+    cluster = new_cluster("rabbitmq")
+    cluster.agent_flags = "--voters 3 --replace-failed never"
+    rabbit = cluster.kind
+    deposed, lost, survivor = cluster.bootstrap()
+    rabbit.publish(rabbit.channel(deposed), "numbers", 1)
+
+    # The queue's leader is cut off, and never learns that the first step of its removal has been made.
+    deposed.network(up=False)
+    eventually(lambda: rabbit.publish(rabbit.channel(lost), "numbers", 2), errors=rabbit.errors)
+    replica = f"{{'%2F_numbers', '{rabbit.node_name(deposed)}'}}"
+    removal = f"{{ok, _, _}} = ra:remove_member({{'%2F_numbers', node()}}, {replica})."
+    eventually(lambda: rabbit.ctl(survivor, "eval", removal))
+    rabbit.publish(rabbit.channel(lost), "numbers", 3)
+    lost.destroy()
+    deposed.network(up=True)
+
+    def is_refused():
+        result = deposed.run(f"chronik-agent voters remove {lost.name} --yes --timeout 10s")
+        assert not result.ok and 'only current copy of quorum queue "numbers"' in result.text, result.text
+
+    eventually(lambda: (deposed.api("/v1/voters")["leader"] or {}).get("name") == deposed.name)
+    eventually(is_refused)
+    eventually(lambda: "data_unavailable" in [problem["code"] for problem in deposed.api("/v1/status")["problems"]])
+
+    shrink = documented("docs/servers/rabbitmq.md", "### A queue without a majority")
+    rabbit.ctl(survivor, *shlex.split(shrink)[-2:])
+    eventually(lambda: deposed.check(f"chronik-agent voters remove {lost.name} --yes"))
+    cluster.add_host().start()
+    cluster.wait_for_voters()
+    eventually(rabbit.check_replicas)
+    assert rabbit.messages(deposed, "/", "numbers", "quorum") == {1, 2, 3}

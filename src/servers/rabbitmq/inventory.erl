@@ -13,9 +13,11 @@ InSync = fun Poll(Nodes, HasCaughtUp, Tries) ->
     end
 end,
 Live = fun(Nodes) -> Nodes -- (Nodes -- Running) end,
-Applied = fun(Server) ->
+%% The index counts only if the member follows this leader. A leader that was cut off keeps its role and its old members
+%% until another member contacts it, and the others may have gone further without it.
+Applied = fun(Server, Leader) ->
     case ra:local_query(Server, {erlang, is_list, []}, TimeLeft() div 2) of
-        {ok, {{Index, _Term}, _}, _} -> Index;
+        {ok, {{Index, _Term}, _}, Leader} -> Index;
         _ -> -1
     end
 end,
@@ -28,10 +30,16 @@ end,
 CheckRaft = fun(Name, Nodes) ->
     {ok, Servers, {_, LeaderNode} = Leader} = ra:members([{Name, N} || N <- Live(Nodes)], TimeLeft()),
     Members = [N || {_, N} <- Servers],
-    Goal = Applied(Leader),
+    Goal = Applied(Leader, Leader),
     true = Goal >= 0,
-    HasCaughtUp = fun(N) -> N =:= LeaderNode orelse (Applied({Name, N}) >= Goal andalso Votes({Name, N})) end,
-    #{leader => LeaderNode, replicas => Members, in_sync => InSync(Live(Members), HasCaughtUp, 10)}
+    HasCaughtUp = fun(N) -> N =:= LeaderNode orelse (Applied({Name, N}, Leader) >= Goal andalso Votes({Name, N})) end,
+    Current = InSync(Live(Members), HasCaughtUp, 10),
+
+    %% A leader that no majority follows serves nothing, and its own replica may be outdated.
+    IsMajority = fun(Some) -> 2 * length(Some) > length(Members) end,
+    Follows = fun(N) -> Applied({Name, N}, Leader) >= 0 end,
+    IsServed = IsMajority(Current) orelse IsMajority(lists:filter(Follows, Live(Members))),
+    #{leader => LeaderNode, replicas => Members, in_sync => [N || IsServed, N <- Current]}
 end,
 CheckStream = fun(Writer, Nodes) ->
     true = lists:member(node(Writer), Running),
