@@ -9,6 +9,7 @@ from typing import Any
 
 from pysyncobj import FAIL_REASON, SyncObj, SyncObjConf, SyncObjException
 from pysyncobj.batteries import ReplDict
+from pysyncobj.node import Node
 
 TIMEOUT = 3
 
@@ -53,10 +54,16 @@ class Store:
             "index": applied,
             "applied": applied,
             "members": [
-                {"member": node.id, "address": node.id, "up": node == me or raft.isNodeConnected(node)}
+                {"member": node.id, "address": node.id, "up": node == me or self.is_up(node)}
                 for node in raft.otherNodes | {me}
             ],
         }
+
+    def is_up(self, node: Node) -> bool:
+        """A removed node can still count as connected when it is added again, so the leader needs a reply from it."""
+        if not self.raft.isNodeConnected(node):
+            return False
+        return not self.raft._isLeader() or bool(self.raft.getStatus().get(f"match_idx_server_{node.id}"))
 
     def change(self, step: dict[str, Any]) -> None:
         """Carries out a step."""
