@@ -167,6 +167,13 @@ install_files() {
         install -D -m 644 -t "$doc/examples/${example##*/}" "$example"/*
         sed -i "s|\.\./$example|examples/${example##*/}|g" "$doc"/{how-to,servers}/*.md
     done
+    # They also link to the design notes and the walk-throughs, which keep their paths below the pages.
+    local page
+    for page in $(find src -name '*.md') examples/{embedded,mongodb,python}/README.md; do
+        install -D -m 644 "$page" "$doc/$page"
+        sed -i 's|\.\./docs/|../|g' "$doc/$page"
+        find "$doc" -maxdepth 2 -type f -name '*.md' ! -path "$doc/src/*" -exec sed -i "s|\.\./$page|$page|g" {} +
+    done
     gzip -9n <CHANGELOG.md >"$doc/changelog.gz"
     # The upgrade steps are installed among the pages instead of above them, which changes the links between the two.
     sed 's|](docs/|](|g' UPGRADING.md >"$doc/UPGRADING.md"
