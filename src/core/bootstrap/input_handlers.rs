@@ -24,6 +24,7 @@ use super::{
     expiry::{KEPT_REPORTS, peer_history},
     incompatible_peers::ProtocolCheckResults,
     legacy::id_replacement,
+    list_correction,
     message::{Body, EmptyDataProbe, ReplicatedStateResponse},
     operator::{
         self, DataLoss, OverrideRefused,
@@ -369,8 +370,25 @@ impl Bootstrap {
         Ok(())
     }
 
+    /// Publishes the local server's voter list, which has differed from the agents' list for several polls, if this
+    /// agent is the one to correct that. `leader` is the agent of the server's leader.
+    #[doc(hidden)]
+    pub fn correct_voter_list(&mut self, report: &EstablishedReport, leader: NodeId, now: Instant) {
+        let record = self.paxos.record();
+        let Ok(list) = self.build_group_report(report, record) else {
+            return;
+        };
+        let Some(list) = list_correction::correction(list, leader, record, &self.inputs) else {
+            return;
+        };
+
+        self.paxos.update_report(|own| own.group = Some(list));
+        self.broadcast_state();
+        self.finish_input(now);
+    }
+
     /// Converts the local server's voter list into the form that agents replicate, with its generation and version.
-    pub(super) fn build_group_report(
+    fn build_group_report(
         &self,
         report: &EstablishedReport,
         record: &BootstrapRecord,
