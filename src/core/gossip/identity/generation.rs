@@ -562,15 +562,34 @@ impl GossipComponents {
         relayed
     }
 
-    /// Returns the members whose announced records arrive in `state`, as far as the rumour queue has room for them.
+    /// Returns the members whose records in `state` were announced, or changed during an outage, as far as the rumour
+    /// queue has room for them.
     fn members_to_announce(&self, state: &SharedState) -> Vec<Peer> {
         state
             .records
             .iter()
-            .filter(|record| self.members.awaits_record(record.owner(), record.stamp()))
+            .filter(|record| {
+                self.members.awaits_record(record.owner(), record.stamp())
+                    || self.has_changed_while_failed(record)
+            })
             .filter_map(|record| self.members.peer(&record.owner()))
             .take(spare_rumour_capacity(self.swim.backlog()))
             .collect()
+    }
+
+    /// Returns true if `record` is a later version from the same run of a member that is failed here.
+    ///
+    /// Its owner gossips it when it rejoins. But that is no longer news here and is not forwarded, so the members that
+    /// the owner does not reach itself would keep the old record until their next sync.
+    fn has_changed_while_failed(&self, record: &Record) -> bool {
+        let owner = record.owner();
+        let Some(known) = self.members.record(&owner) else {
+            return false;
+        };
+
+        let is_same_run = known.stamp().epoch == record.stamp().epoch;
+        let is_failed = self.members.status(&owner) == Some(MemberStatus::Failed);
+        is_failed && is_same_run && known.stamp() < record.stamp()
     }
 
     /// Merges the membership state received from a peer. Returns whether the sender was another node, this node itself,
