@@ -18,20 +18,12 @@ SEEDS = {"api": 30, "nats": 30, "redis": 30, "rabbitmq": 10, "zookeeper": 10}
 TEMPORARY = ["power cut", "power cut", "shutdown", "server crash", "server pause", "partition", "agent crash"]
 PERMANENT = ["lost disk", "lost host"]
 UNREPLICATED_WRITES = 20
-# In these, one of the two remaining voters is lost for good in the second in which the third is due for removal. If the
-# removal comes first, the majority is gone, as "Limits" in docs/repair.md says.
-LOSS_DURING_VACANCY = {("api", 19), ("rabbitmq", 4)}
 
 pytestmark = pytest.mark.nightly
 
 
 def seeds(kind):
     return range(*map(int, os.environ.get("FAULT_SEEDS", f"0..{SEEDS[kind]}").split("..")))
-
-
-def case(kind, seed):
-    may_lose_majority = (kind, seed) in LOSS_DURING_VACANCY
-    return pytest.param(kind, seed, marks=pytest.mark.xfail(may_lose_majority, reason="a loss during a vacancy"))
 
 
 def scenario(kind, seed):
@@ -141,7 +133,7 @@ def run_faults(new_cluster, kind, seed, replace_failed):
     return cluster, writer, owner, not any(hosts[index] is owner and name in PERMANENT for *_, name, index in faults)
 
 
-@pytest.mark.parametrize(("kind", "seed"), [case(kind, seed) for kind in SEEDS for seed in seeds(kind)])
+@pytest.mark.parametrize(("kind", "seed"), [(kind, seed) for kind in SEEDS for seed in seeds(kind)])
 def test_overlapping_faults(new_cluster, record_property, kind, seed):
     cluster, writer, owner, has_its_disk = run_faults(new_cluster, kind, seed, "10s")
     converge(cluster, owner)
