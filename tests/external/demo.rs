@@ -3,7 +3,7 @@
 use std::{
     fs,
     io::{BufRead as _, BufReader},
-    process::{Command, Stdio},
+    process::{Child, Command, Stdio},
 };
 
 use super::require_commands;
@@ -15,8 +15,28 @@ use crate::support::{
 #[test]
 #[ignore = "needs etcd: tests/run --all"]
 fn demo_starts_and_stops_real_etcd() {
-    require_commands(&[("etcd", "etcd-server")]);
     let dir = TestDir::new();
+    let demo = start_demo(&dir);
+
+    assert_ctrl_c_leaves_nothing(demo, &dir);
+}
+
+#[test]
+#[ignore = "needs etcd: tests/run --all"]
+fn demo_kills_servers_that_do_not_stop() {
+    let dir = TestDir::new();
+    let demo = start_demo(&dir);
+
+    for server in servers_using(&dir) {
+        send_signal("-STOP", &server.pid);
+    }
+
+    assert_ctrl_c_leaves_nothing(demo, &dir);
+}
+
+/// Starts the demo with its files below `dir`, and waits until its three etcd servers have elected a leader.
+fn start_demo(dir: &TestDir) -> Child {
+    require_commands(&[("etcd", "etcd-server")]);
 
     let mut demo = agent_command();
     let demo = demo
@@ -24,26 +44,26 @@ fn demo_starts_and_stops_real_etcd() {
         .env("TMPDIR", &dir.0)
         .stdout(Stdio::piped());
     let mut demo = demo.spawn().unwrap();
-    let mut lines = BufReader::new(demo.stdout.take().unwrap())
+
+    let mut lines = BufReader::new(demo.stdout.as_mut().unwrap())
         .lines()
         .map_while(Result::ok);
-    // The demo prints this status once its etcd servers run and have elected a leader.
     assert!(lines.any(|line| line.ends_with("quorum yes, 3 of 3; server up (leader)")));
-    poll_until(STEP_TIMEOUT, || {
-        let programs = programs_using(&dir);
-        let servers = programs.iter().filter(|name| *name == "etcd").count();
-        (servers == 3)
-            .then_some(())
-            .ok_or_else(|| format!("{programs:?}"))
-    });
 
-    // Ctrl-C ends the demo.
-    let pid = demo.id().to_string();
-    let interrupted = Command::new("kill").args(["-INT", &pid]).status().unwrap();
-    assert!(interrupted.success());
+    poll_until(STEP_TIMEOUT, || {
+        let servers = servers_using(dir);
+        (servers.len() == 3)
+            .then_some(())
+            .ok_or_else(|| format!("{servers:?}"))
+    });
+    demo
+}
+
+fn assert_ctrl_c_leaves_nothing(mut demo: Child, dir: &TestDir) {
+    send_signal("-INT", &demo.id().to_string());
 
     assert_eq!(demo.wait().unwrap().code(), Some(0));
-    assert_eq!(programs_using(&dir), [""; 0], "these are still running");
+    assert_eq!(programs_using(dir), [], "these are still running");
     assert_eq!(
         fs::read_dir(&dir.0).unwrap().count(),
         0,
@@ -51,15 +71,35 @@ fn demo_starts_and_stops_real_etcd() {
     );
 }
 
-/// Returns the name of each running process that has a path below `dir` among its arguments.
-fn programs_using(dir: &TestDir) -> Vec<String> {
+fn send_signal(signal: &str, pid: &str) {
+    let status = Command::new("kill").args([signal, pid]).status().unwrap();
+    assert!(status.success());
+}
+
+#[derive(Debug, PartialEq)]
+struct Program {
+    name: String,
+    pid: String,
+}
+
+fn servers_using(dir: &TestDir) -> Vec<Program> {
+    let mut programs = programs_using(dir);
+    programs.retain(|program| program.name == "etcd");
+    programs
+}
+
+/// Returns each running process that has a path below `dir` among its arguments.
+fn programs_using(dir: &TestDir) -> Vec<Program> {
     let prefix = format!("{}/", dir.0.display());
-    let name_if_using = |process: fs::DirEntry| {
+    let program_if_using = |process: fs::DirEntry| {
         let arguments = fs::read_to_string(process.path().join("cmdline")).ok()?;
         let name = fs::read_to_string(process.path().join("comm")).ok()?;
-        arguments.contains(&prefix).then(|| name.trim().to_owned())
+        arguments.contains(&prefix).then(|| Program {
+            name: name.trim().to_owned(),
+            pid: process.file_name().to_string_lossy().into_owned(),
+        })
     };
 
     let processes = fs::read_dir("/proc").unwrap().flatten();
-    processes.filter_map(name_if_using).collect()
+    processes.filter_map(program_if_using).collect()
 }

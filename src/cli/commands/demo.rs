@@ -32,6 +32,8 @@ pub use crate::cli::error::DemoError;
 const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 /// The timeout for polling one agent, after which the table shows it as unresponsive.
 const POLL_TIMEOUT: Duration = Duration::from_millis(300);
+/// How long to wait for killed processes to exit before their files are removed.
+const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The flags of `demo`.
 #[derive(Debug, Args)]
@@ -253,16 +255,22 @@ fn describe_server(view: &DemoAgentStatus) -> String {
     state.to_owned()
 }
 
-/// Asks all demo processes to stop, and waits up to the graceful leave timeout. Any that remain are killed on drop.
+/// Asks all demo processes to stop, and kills those that outlast the graceful leave timeout, as an etcd leader does
+/// while it tries to transfer leadership to a stopped member.
 async fn stop(nodes: &mut [DemoHost]) {
     nodes.iter_mut().for_each(DemoHost::terminate);
+    wait_for_exit(nodes, LEAVE_WITHIN + Duration::from_secs(1)).await;
+
+    nodes.iter_mut().for_each(DemoHost::kill);
+    wait_for_exit(nodes, KILL_TIMEOUT).await;
+}
+
+/// Waits until all demo processes have exited, or until the timeout.
+async fn wait_for_exit(nodes: &mut [DemoHost], timeout: Duration) {
     let all = async {
-        for node in nodes.iter_mut() {
+        for node in nodes {
             node.wait_for_exit().await;
         }
     };
-    // A process that has not ended by then is killed when it is dropped.
-    tokio::time::timeout(LEAVE_WITHIN + Duration::from_secs(1), all)
-        .await
-        .ok();
+    tokio::time::timeout(timeout, all).await.ok();
 }

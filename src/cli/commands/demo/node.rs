@@ -7,11 +7,12 @@ use std::{
     path::{Path, PathBuf},
     process::Stdio,
     sync::LazyLock,
+    time::Duration,
 };
 
 use chronik_core::string_enum::StringEnum as _;
 use clap::{ValueEnum, builder::PossibleValue};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group, test_kill_process_group};
 use tokio::process::{Child, Command};
 
 use crate::{
@@ -22,6 +23,9 @@ use crate::{
         descriptor::{Demo, DemoAddresses},
     },
 };
+
+/// The interval between checks of whether a killed process group has ended.
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A kind of server that the demo can run with each agent.
 #[derive(Debug, Clone, Copy)]
@@ -150,6 +154,29 @@ impl DemoProcess {
             kill_process(pid, Signal::TERM).ok();
         }
     }
+
+    /// Sends SIGKILL to the process and its children, such as the server under `exec`.
+    fn kill(&self) {
+        // Once the process has been reaped, its id may belong to another one.
+        if self.child.id().is_some()
+            && let Some(group) = self.pid
+        {
+            kill_process_group(group, Signal::KILL).ok();
+        }
+    }
+
+    /// Waits until the process and its children have exited.
+    async fn wait_for_exit(&mut self) {
+        let Some(group) = self.child.id().and(self.pid) else {
+            return;
+        };
+        self.child.wait().await.ok();
+
+        // Only its parent can wait for a process, so the children are polled.
+        while test_kill_process_group(group).is_ok() {
+            tokio::time::sleep(EXIT_POLL_INTERVAL).await;
+        }
+    }
 }
 
 /// A simulated host in the demo: an agent and its optional local server.
@@ -264,9 +291,7 @@ impl DemoHost {
     /// Kills a running host to simulate a power failure, or restarts a stopped host with its existing data.
     pub(crate) fn toggle(&mut self) -> Result<(), DemoError> {
         if self.agent.exit_status().is_none() {
-            for process in self.processes() {
-                process.child.start_kill().ok();
-            }
+            self.kill();
             return Ok(());
         }
 
@@ -308,10 +333,15 @@ impl DemoHost {
         self.processes().for_each(|process| process.terminate());
     }
 
+    /// Sends SIGKILL to the host's agent and server.
+    pub(crate) fn kill(&mut self) {
+        self.processes().for_each(|process| process.kill());
+    }
+
     /// Waits until the host's agent and server have exited.
     pub(crate) async fn wait_for_exit(&mut self) {
         for process in self.processes() {
-            process.child.wait().await.ok();
+            process.wait_for_exit().await;
         }
     }
 }
