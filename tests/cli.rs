@@ -17,7 +17,9 @@ use crate::{
     api::bootstrap::{agent_slots, establish_cluster},
     support::{
         cluster::loopback,
-        process::{AgentProcess, CliOutput, TestDir, agent_command, run, send_signal},
+        process::{
+            AgentProcess, CliOutput, TestDir, agent_command, lock_demo_ports, run, send_signal,
+        },
         wait::poll_until,
     },
 };
@@ -782,6 +784,7 @@ fn rtt_is_measured_estimated_or_unknown() {
 
 #[test]
 fn demo_forms_cluster_and_cleans_up() {
+    let _ports = lock_demo_ports();
     let dir = TestDir::new();
     let mut demo = agent_command()
         .args(["demo", "--nodes", "2"])

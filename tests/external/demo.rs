@@ -3,18 +3,19 @@
 use std::{
     fs,
     io::{BufRead as _, BufReader},
-    process::{Child, Command, Stdio},
+    process::{Child, Stdio},
 };
 
 use super::require_commands;
 use crate::support::{
-    process::{STEP_TIMEOUT, TestDir, agent_command},
+    process::{STEP_TIMEOUT, TestDir, agent_command, lock_demo_ports, send_signal},
     wait::poll_until,
 };
 
 #[test]
 #[ignore = "needs etcd: tests/run --all"]
 fn demo_starts_and_stops_real_etcd() {
+    let _ports = lock_demo_ports();
     let dir = TestDir::new();
     let demo = start_demo(&dir);
 
@@ -24,11 +25,12 @@ fn demo_starts_and_stops_real_etcd() {
 #[test]
 #[ignore = "needs etcd: tests/run --all"]
 fn demo_kills_servers_that_do_not_stop() {
+    let _ports = lock_demo_ports();
     let dir = TestDir::new();
     let demo = start_demo(&dir);
 
     for server in servers_using(&dir) {
-        send_signal("-STOP", &server.pid);
+        send_signal(server.pid, "STOP");
     }
 
     assert_ctrl_c_leaves_nothing(demo, &dir);
@@ -60,7 +62,7 @@ fn start_demo(dir: &TestDir) -> Child {
 }
 
 fn assert_ctrl_c_leaves_nothing(mut demo: Child, dir: &TestDir) {
-    send_signal("-INT", &demo.id().to_string());
+    send_signal(demo.id(), "INT");
 
     assert_eq!(demo.wait().unwrap().code(), Some(0));
     assert_eq!(programs_using(dir), [], "these are still running");
@@ -71,15 +73,10 @@ fn assert_ctrl_c_leaves_nothing(mut demo: Child, dir: &TestDir) {
     );
 }
 
-fn send_signal(signal: &str, pid: &str) {
-    let status = Command::new("kill").args([signal, pid]).status().unwrap();
-    assert!(status.success());
-}
-
 #[derive(Debug, PartialEq)]
 struct Program {
     name: String,
-    pid: String,
+    pid: u32,
 }
 
 fn servers_using(dir: &TestDir) -> Vec<Program> {
@@ -92,11 +89,12 @@ fn servers_using(dir: &TestDir) -> Vec<Program> {
 fn programs_using(dir: &TestDir) -> Vec<Program> {
     let prefix = format!("{}/", dir.0.display());
     let program_if_using = |process: fs::DirEntry| {
+        let pid = process.file_name().to_str()?.parse().ok()?;
         let arguments = fs::read_to_string(process.path().join("cmdline")).ok()?;
         let name = fs::read_to_string(process.path().join("comm")).ok()?;
         arguments.contains(&prefix).then(|| Program {
             name: name.trim().to_owned(),
-            pid: process.file_name().to_string_lossy().into_owned(),
+            pid,
         })
     };
 

@@ -20,6 +20,15 @@ use crate::support::wait::poll_until;
 /// Time for one step of an agent on loopback, even on a busy machine.
 pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Waits until no other test runs a demo, and keeps them waiting until the result is dropped. Two demos that start
+/// together both find the default ports free.
+pub(crate) fn lock_demo_ports() -> fs::File {
+    let path = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("demo.lock");
+    let file = fs::File::create(path).unwrap();
+    file.lock().unwrap();
+    file
+}
+
 /// A temporary directory that is removed when dropped.
 pub(crate) struct TestDir(pub(crate) PathBuf);
 
