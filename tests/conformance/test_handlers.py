@@ -69,6 +69,7 @@ def test_member_and_user_events(cluster):
     assert "the payload has 513 bytes, and the limit is 512" in refused.stderr
 
 
+@pytest.mark.smoke
 def test_serf_guide_names_existing_flags_commands_and_events(cluster):
     host = cluster.add_host("chronik-agent")
     sections = dict(section.split("\n", 1) for section in (REPO / SERF_GUIDE).read_text().split("\n## "))
@@ -79,10 +80,15 @@ def test_serf_guide_names_existing_flags_commands_and_events(cluster):
         return re.findall("`(.*?)`", " ".join(cells))
 
     help_text = host.check("chronik-agent --help")
-    for flag in last_column(flags):
-        assert flag.split()[0] in re.findall("--[a-z-]+", help_text)
+    for replacement in last_column(flags):
+        if replacement.startswith("--"):
+            assert replacement.split()[0] in re.findall("--[a-z-]+", help_text)
+        else:
+            host.check(f"chronik-agent {replacement} --help")
+
     for command in last_column(commands):
         host.check(f"chronik-agent {command} --help")
+
     host.check(f"chronik-agent --check --on {','.join(last_column(events))}=cat")
 
 
