@@ -383,7 +383,10 @@ def test_recovery_from_lost_quorum_and_backups(cluster):
 
     for host in hosts:
         eventually(lambda host=host: host.check("cp -aT /var/lib/etcd ~/backup"))
-    goal = max(map(applied, hosts)) + 20
+
+    # The guard knows only what the agents have polled, so they must see an index beyond the copies.
+    # Their own last poll may be older than the copies, so etcd is asked.
+    goal = eventually(client.status)["raftIndex"] + 20
     writer = cluster.start_writer()
     eventually(lambda: min(map(applied, hosts)) >= goal)
     writer.verify()
