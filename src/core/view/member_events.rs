@@ -78,7 +78,10 @@ pub fn between<'a>(
         if member.id != me && live.contains(member) && needs_join {
             changes.push((MemberChange::Joined, member));
         }
-        if known.is_some_and(|known| is_updated(known, member)) {
+
+        // A handler may add the member to its list on an update, which would undo the departure.
+        let is_listed = member.id == me || live.contains(member);
+        if is_listed && known.is_some_and(|known| is_updated(known, member)) {
             changes.push((MemberChange::Updated, member));
         }
     }
@@ -375,6 +378,29 @@ mod tests {
                 expected.as_slice(),
                 "{case}"
             );
+        }
+    }
+
+    #[test]
+    fn member_that_is_not_live_is_never_updated() {
+        let alive = web_server(2, start_time());
+        let left = Member {
+            status: MemberStatus::Left,
+            ..alive.clone()
+        };
+        let failed = failed(&alive);
+
+        for (case, before, after, expected) in [
+            ("as it leaves", &alive, &left, Some(Left)),
+            ("after it has left", &left, &left, None),
+            ("as it fails", &alive, &failed, Some(Failed)),
+            ("after it has failed", &failed, &failed, None),
+        ] {
+            let mut after = after.clone();
+            Arc::make_mut(&mut after.metadata).endpoints.clear();
+            let expected = expected.map(|change| (change, alive.id));
+
+            assert_eq!(changes(&[before], &[&after]), expected.as_slice(), "{case}");
         }
     }
 

@@ -107,8 +107,21 @@ fn new_agents_at_the_addresses_of_dead_ones_cause_no_storm() {
 }
 
 #[test]
+fn handlers_do_not_get_a_host_back_after_it_has_left() {
+    for size in [2, 3, 12] {
+        for seed in 0..seed_count::scaled(8) {
+            let mut fleet = ServiceFleet::start(size, seed, None);
+
+            let outcome = run_events(&mut fleet, &[("host leaves", host_leaves)]);
+
+            assert!(outcome.is_ok(), "{size} hosts, seed {seed}: {outcome:?}");
+        }
+    }
+}
+
+#[test]
 fn each_mutant_is_caught() {
-    let cases: [(ViewMutant, Action, Fault); 8] = [
+    let cases: [(ViewMutant, Action, Fault); 9] = [
         (
             ViewMutant::TrustsOpenPort,
             host_freezes,
@@ -142,6 +155,11 @@ fn each_mutant_is_caught() {
         (
             ViewMutant::JoinsFirst,
             agents_restart,
+            Fault::WrongHandlerList,
+        ),
+        (
+            ViewMutant::UpdatesDepartedMember,
+            host_leaves,
             Fault::WrongHandlerList,
         ),
         (ViewMutant::NoPacing, short_blip, Fault::TooManyRuns),
@@ -235,6 +253,19 @@ fn agents_restart(fleet: &mut ServiceFleet) -> Outcome {
         fleet.start_agent(host);
         wait(fleet, 0.0..0.05)?;
     }
+    Ok(())
+}
+
+/// The command `leave` drains the host, so the others can learn of the drain together with the departure, or after it.
+fn host_leaves(fleet: &mut ServiceFleet) -> Outcome {
+    let host = one_host(fleet);
+    fleet.drain(host);
+    fleet.stop_agent(host);
+    fleet.set_service(host, Service::Stopped);
+    settle(fleet)?;
+
+    fleet.set_service(host, Service::Working);
+    fleet.start_agent(host);
     Ok(())
 }
 

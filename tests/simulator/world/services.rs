@@ -38,6 +38,8 @@ pub(crate) enum ViewMutant {
     WithholdsEvents,
     /// Joins are reported before departures.
     JoinsFirst,
+    /// A member that has left is also reported as updated.
+    UpdatesDepartedMember,
     /// Every new list is reported at once.
     NoPacing,
 }
@@ -146,6 +148,7 @@ impl ServiceFleet {
         self.world.crash(host);
 
         self.hosts[host].is_leaving = false;
+        self.hosts[host].is_draining = false;
         self.hosts[host].check_once(self.world.now);
         self.world.hosts[host].metadata = Some(self.hosts[host].metadata());
         self.world.start(host);
@@ -154,6 +157,12 @@ impl ServiceFleet {
             let client = Client::new(host, &self.world, self.mutant);
             self.clients.insert(host, client);
         }
+    }
+
+    /// Drains a host until its agent starts again.
+    pub(crate) fn drain(&mut self, host: HostIndex) {
+        self.hosts[host].is_draining = true;
+        self.hosts[host].announce_metadata(&mut self.world);
     }
 
     pub(crate) fn stop_agent(&mut self, host: HostIndex) {

@@ -173,7 +173,17 @@ impl Client {
         if self.mutant == Some(ViewMutant::JoinsFirst) {
             changes.sort_by_key(|(change, _)| *change != MemberChange::Joined);
         }
+        if self.mutant == Some(ViewMutant::UpdatesDepartedMember) {
+            let departures = changes
+                .iter()
+                .filter(|(change, _)| *change == MemberChange::Left);
+            let updates =
+                Vec::from_iter(departures.map(|(_, member)| (MemberChange::Updated, *member)));
+            changes.extend(updates);
+        }
 
+        // The roster lists only the other members.
+        changes.retain(|(_, member)| member.id != me);
         for (change, member) in changes {
             if self.gate.admit(change, member, (), self.tracker.current()) {
                 self.roster.apply(change, member);
@@ -219,7 +229,7 @@ impl Client {
 impl Roster {
     fn apply(&mut self, change: MemberChange, member: &Member) {
         match change {
-            MemberChange::Joined => {
+            MemberChange::Joined | MemberChange::Updated => {
                 self.names.insert(member.name.to_string());
                 self.addrs.insert(member.addr);
                 self.ids.insert(member.id);
@@ -229,7 +239,6 @@ impl Roster {
                 self.addrs.remove(&member.addr);
                 self.ids.remove(&member.id);
             }
-            MemberChange::Updated => {}
         }
     }
 }

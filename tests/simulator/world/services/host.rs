@@ -57,6 +57,7 @@ pub(super) struct WebHost {
     pub(super) is_isolated: bool,
     pub(super) is_gossip_blocked: bool,
     pub(super) is_leaving: bool,
+    pub(super) is_draining: bool,
     own_check: OwnCheck,
     check_starts_at: Instant,
     state: CheckState,
@@ -72,6 +73,7 @@ impl WebHost {
             is_isolated: false,
             is_gossip_blocked: false,
             is_leaving: false,
+            is_draining: false,
             own_check: OwnCheck::default(),
             check_starts_at: now,
             state: CheckState::Passing,
@@ -148,12 +150,16 @@ impl WebHost {
             && state != self.state
         {
             self.state = state;
-            world
-                .drive_gossip(self.index, |gossip, now| {
-                    gossip.set_metadata(self.metadata(), now)
-                })
-                .unwrap();
+            self.announce_metadata(world);
         }
+    }
+
+    pub(super) fn announce_metadata(&self, world: &mut Simulation) {
+        world
+            .drive_gossip(self.index, |gossip, now| {
+                gossip.set_metadata(self.metadata(), now)
+            })
+            .unwrap();
     }
 
     pub(super) fn metadata(&self) -> Metadata {
@@ -164,12 +170,14 @@ impl WebHost {
             endpoints.insert(web.clone(), format!("{ip}:8080"));
         }
 
-        let mut tags = Tags::new();
+        let mut results = CheckResults::new();
         if !matches!(self.check, Check::Unchecked | Check::NoEndpoint) {
-            let results = CheckResults::from([(web, self.state)]);
-            let announced = check_results::encode(&results, &endpoints, false);
-            ReservedTag::Checks.write(&mut tags, announced.as_deref());
+            results.insert(web, self.state);
         }
+
+        let mut tags = Tags::new();
+        let announced = check_results::encode(&results, &endpoints, self.is_draining);
+        ReservedTag::Checks.write(&mut tags, announced.as_deref());
         if self.check == Check::Http {
             ReservedTag::CheckSpecs.write(&mut tags, Some("web=http/health"));
         }
