@@ -81,6 +81,18 @@ def test_guide_in_order(new_cluster):
 
         second.commands["loop"] = f"bash {second.write('/run/loop', loop)}"
         second.start("loop")
+        everyone = loop_output.splitlines()[0]
+        eventually(lambda: everyone in second.log("loop"))
+
+        # The loop keeps its list while its own host is cut off.
+        second.network(up=False)
+        second.wait_for("/v1/members", complete=False)
+        assert set(re.findall(r"\[.*\]", second.log("loop"))) == {everyone}
+        second.network(up=True)
+        for host in hosts:
+            eventually(lambda host=host: len(host.api("/v1/members?status=alive")["members"]) == 3)
+        second.wait_for("/v1/members", complete=True)
+
         for line in loop_output.splitlines():
             eventually(lambda line=line: line in second.log("loop"))
             third.kill()
