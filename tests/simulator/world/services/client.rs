@@ -58,6 +58,8 @@ pub(super) struct Roster {
     pub(super) names: BTreeSet<String>,
     pub(super) addrs: BTreeSet<SocketAddr>,
     pub(super) ids: BTreeSet<NodeId>,
+    /// True if an update has named a member that was not listed, which a handler might then add.
+    pub(super) has_unlisted_update: bool,
 }
 
 impl Client {
@@ -182,8 +184,8 @@ impl Client {
             changes.extend(updates);
         }
 
-        // The roster lists only the other members.
-        changes.retain(|(_, member)| member.id != me);
+        // The local member is updated although the roster never lists it.
+        changes.retain(|(change, member)| (*change, member.id) != (MemberChange::Updated, me));
         for (change, member) in changes {
             if self.gate.admit(change, member, (), self.tracker.current()) {
                 self.roster.apply(change, member);
@@ -229,7 +231,7 @@ impl Client {
 impl Roster {
     fn apply(&mut self, change: MemberChange, member: &Member) {
         match change {
-            MemberChange::Joined | MemberChange::Updated => {
+            MemberChange::Joined => {
                 self.names.insert(member.name.to_string());
                 self.addrs.insert(member.addr);
                 self.ids.insert(member.id);
@@ -238,6 +240,9 @@ impl Roster {
                 self.names.remove(member.name.as_str());
                 self.addrs.remove(&member.addr);
                 self.ids.remove(&member.id);
+            }
+            MemberChange::Updated => {
+                self.has_unlisted_update |= !self.ids.contains(&member.id);
             }
         }
     }

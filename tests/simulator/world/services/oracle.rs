@@ -249,7 +249,10 @@ pub(super) fn check_roster(
         .collect();
     Err(Violation {
         fault: Fault::WrongHandlerList,
-        detail: format!("wrong members at web-{}; by name: {names:?}", client.host),
+        detail: format!(
+            "wrong members at web-{}; by name: {names:?}; update of an unlisted member: {}",
+            client.host, client.roster.has_unlisted_update
+        ),
     })
 }
 
