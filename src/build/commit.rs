@@ -4,13 +4,17 @@ use std::{fs, path::Path, process::Command};
 
 /// Returns the commit of the package in `root`, and tells cargo which files change with it. Returns `None` if the
 /// sources are neither a packaged crate nor a git checkout, or if git is not installed.
-pub(crate) fn find(root: &Path) -> Option<String> {
+///
+/// Only a release build names the commit of a checkout, because each new commit then recompiles the package.
+pub(crate) fn find(root: &Path, is_release: bool) -> Option<String> {
     let record = root.join(".cargo_vcs_info.json");
     if record.exists() {
         rerun_if_changed(&record);
         from_vcs_info(&fs::read_to_string(record).ok()?)
-    } else {
+    } else if is_release {
         from_checkout(root)
+    } else {
+        None
     }
 }
 

@@ -22,7 +22,12 @@ fn main() {
         return;
     }
 
-    let commit = commit::find(Path::new(&env_var("CARGO_MANIFEST_DIR")));
+    // Without such a line, cargo runs this script again whenever any file of the package changes.
+    println!("cargo::rerun-if-changed=src/build");
+
+    // Cargo also reports `release` for the profiles that inherit from it, such as `dist` and `bench`.
+    let is_release = env_var("PROFILE") == "release";
+    let commit = commit::find(Path::new(&env_var("CARGO_MANIFEST_DIR")), is_release);
     let suffix = commit
         .map(|commit| format!(" (commit {commit})"))
         .unwrap_or_default();
@@ -45,7 +50,6 @@ fn link_builtin_lookups() {
         "{}/src/build/builtin_lookups.c",
         env_var("CARGO_MANIFEST_DIR")
     );
-    println!("cargo::rerun-if-changed={source}");
     println!("cargo::rustc-link-arg-bins=-fPIE");
     println!("cargo::rustc-link-arg-bins={source}");
 }

@@ -91,11 +91,11 @@ def test_version_names_the_commit_of_its_own_sources(tmp_path):
     def git(*arguments, cwd=checkout):
         return run("git", "-c", "user.name=test", "-c", "user.email=test@example.com", *arguments, cwd=cwd)
 
-    def build(root):
+    def build(root, profile="release"):
         """Returns the version, and the modification times by which cargo decides to run the script again."""
-        output = run(
-            script, cwd=root, CARGO_MANIFEST_DIR=str(root), CARGO_PKG_VERSION="1.2.3", CARGO_CFG_TARGET_OS="linux"
-        )
+        package = {"CARGO_MANIFEST_DIR": str(root), "CARGO_PKG_VERSION": "1.2.3"}
+        output = run(script, cwd=root, CARGO_CFG_TARGET_OS="linux", PROFILE=profile, **package)
+        assert "rerun-if-changed=src/build" in output, "cargo would rebuild after a change to any file"
         watched = [Path(path) for path in re.findall("rerun-if-changed=(/.*)", output)]
         assert all(path.exists() for path in watched), "a missing file causes a rebuild every time"
         return re.search("VERSION_WITH_COMMIT=(.*)", output)[1], {path: path.stat().st_mtime_ns for path in watched}
@@ -105,6 +105,7 @@ def test_version_names_the_commit_of_its_own_sources(tmp_path):
         git("commit", "--allow-empty", "-m", "change", cwd=root)
         assert any(path.stat().st_mtime_ns != time for path, time in before.items()), "cargo would miss the commit"
         assert build(root)[0] == f"1.2.3 (commit {git('rev-parse', 'HEAD', cwd=root)})"
+        assert build(root, "debug") == ("1.2.3", {}), "a commit would recompile a debug build"
 
     checkout.mkdir()
     assert build(checkout)[0] == "1.2.3"
@@ -126,11 +127,12 @@ def test_version_names_the_commit_of_its_own_sources(tmp_path):
         record = {"git": {"sha1": "a" * 40}, "path_in_vcs": path_in_vcs}
         (vendored / ".cargo_vcs_info.json").write_text(json.dumps(record, indent=2))
         assert build(vendored)[0] == expected
+        assert build(vendored, "debug")[0] == expected
 
 
 def check_cargo_install(new_cluster, root, *source):
     """Installs into `root` from `source`, and follows the trial of etcd with that binary."""
-    flags = ["--locked", "--debug", "--no-default-features", "--features=dns,exec,file,tls", "--target-dir", BUILD_DIR]
+    flags = ["--locked", "--no-default-features", "--features=dns,exec,file,tls", "--target-dir", BUILD_DIR]
     flags += ["--config=profile.dev.debug=0"]
     run("cargo", "install", *source, *flags, "--root", root, cwd=root)
     cluster = new_cluster("etcd")
@@ -149,11 +151,12 @@ def test_packaged_crates_form_a_cluster(new_cluster, crates, tmp_path):
     # The unpacked libraries take the place of a registry. `cargo metadata` changes only their entries in the lock file.
     patches = [f"--config=patch.crates-io.{name}.path='{crates[name]}'" for name in LIBRARIES]
     run("cargo", "metadata", "--format-version=1", *patches, cwd=crates["chronik-agent"])
-    check_cargo_install(new_cluster, tmp_path, "--path", crates["chronik-agent"], *patches)
+    check_cargo_install(new_cluster, tmp_path, "--debug", "--path", crates["chronik-agent"], *patches)
 
 
 @pytest.mark.nightly
 def test_git_url_forms_a_cluster(new_cluster, tmp_path):
+    # Not `--debug`: only a release build names the commit of a checkout.
     check_cargo_install(new_cluster, tmp_path, "--git", REPO.as_uri())
 
 
