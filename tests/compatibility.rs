@@ -7,6 +7,7 @@ mod interface_facts;
 mod migration;
 mod older_agent;
 mod openapi;
+mod replaced_voter;
 mod rust_api_9312a66;
 mod rust_api_features;
 mod state;
@@ -87,4 +88,5 @@ fn record_release() {
 
     interface::record(&program, &release);
     state::record(&program, &release);
+    replaced_voter::record(&program, &release);
 }
