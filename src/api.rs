@@ -15,6 +15,7 @@ pub mod keys;
 pub(crate) mod maintenance;
 pub mod notices;
 pub(crate) mod old_data;
+pub(crate) mod peers;
 pub mod reachability;
 pub mod rtt;
 pub(crate) mod server_disk;

@@ -5,6 +5,7 @@ mod error;
 pub mod live_config;
 mod membership_command;
 pub(crate) mod operator_requests;
+pub(crate) mod peers_link;
 pub(crate) mod planner_link;
 mod request_methods;
 pub(crate) mod server_metrics;
@@ -246,6 +247,7 @@ pub struct Handle {
     pub(crate) quarantine: watch::Sender<Option<QuarantineLink>>,
     /// Set with `--server api`.
     pub(crate) status_link: Option<crate::servers::StatusLink>,
+    pub(crate) peers: peers_link::PeersLink,
     pub(crate) operator: Arc<OperatorState>,
 }
 
@@ -258,6 +260,7 @@ impl Handle {
             channels: Arc::default(),
             quarantine: watch::Sender::default(),
             status_link: None,
+            peers: peers_link::PeersLink::default(),
             operator: Arc::default(),
         }
     }

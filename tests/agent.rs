@@ -18,6 +18,7 @@ mod membership;
 mod protocol_version;
 mod reload;
 #[cfg(feature = "aws")]
+mod seats;
 mod secret_masking;
 pub(crate) mod secret_sources;
 pub(crate) mod server_driver;

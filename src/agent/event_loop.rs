@@ -10,6 +10,7 @@
 mod input_handlers;
 mod leave;
 pub(super) mod membership_rpc;
+mod peers;
 pub(super) mod pending_replies;
 mod per_source_cpu_limit;
 mod tcp;
@@ -46,7 +47,10 @@ use super::{
     },
 };
 use crate::{
-    handle::{Command, operator_requests::QueuedChangeRequest, planner_link::PlannerMessage},
+    handle::{
+        Command, operator_requests::QueuedChangeRequest, peers_link::PeersRequest,
+        planner_link::PlannerMessage,
+    },
     net::{
         sockets::Datagrams,
         transport::{CompletedDial, Request, TransportQuotas},
@@ -94,6 +98,7 @@ pub(super) struct EventLoopInputs {
     pub(super) datagrams: Datagrams,
     pub(super) commands: mpsc::Receiver<Command>,
     pub(super) planner: mpsc::Receiver<PlannerMessage>,
+    pub(super) peers: mpsc::Receiver<PeersRequest>,
     pub(super) requests: mpsc::Receiver<Request>,
     pub(super) provider_updates: ProviderUpdates,
     /// `None` if a driver watches the server.
@@ -158,6 +163,7 @@ enum WakeReason {
     Stop,
     Command(Command),
     Planner(Box<PlannerMessage>),
+    Peers(PeersRequest),
     Recovery(RecoveryInput),
     Request(Request),
     Update(SeedUpdate),
@@ -317,6 +323,7 @@ impl EventLoop {
             Some(Ok(dial)) = self.tcp.in_flight.join_next() => WakeReason::DialCompleted(dial),
             Some(command) = self.inputs.commands.recv() => WakeReason::Command(command),
             Some(message) = self.inputs.planner.recv() => WakeReason::Planner(Box::new(message)),
+            Some(request) = self.inputs.peers.recv() => WakeReason::Peers(request),
             Some(input) = self.publisher.operator.next_input() => WakeReason::Recovery(input),
             Some(report) = self.publisher.view.next_report() => WakeReason::Probe(report),
             () = self.publisher.channels.refresh.notified() => WakeReason::Refresh,
@@ -416,6 +423,9 @@ impl EventLoop {
                 self.rpc_router
                     .handle_planner_message(*message, &mut self.machine, now)
             }
+            WakeReason::Peers(request) => {
+                peers::handle_request(request, &mut self.machine, &mut self.replies, now)
+            }
             WakeReason::Recovery(input) => self.handle_recovery_input(input, now),
             WakeReason::Request(request) => {
                 self.tcp
@@ -449,12 +459,15 @@ impl EventLoop {
             .handle_input(input, &mut self.machine, &author, now);
     }
 
-    /// Handles queued input from this process: one planner message, the recovery inputs, the provider updates, and as
-    /// many client commands as the time limit allows. Peers cannot flood these queues.
+    /// Handles queued input from this process: one planner message, one request for the peers, the recovery inputs, the
+    /// provider updates, and as many client commands as the time limit allows. Peers cannot flood these queues.
     fn handle_local_input(&mut self, now: Instant) {
         if let Ok(message) = self.inputs.planner.try_recv() {
             self.rpc_router
                 .handle_planner_message(message, &mut self.machine, now);
+        }
+        if let Ok(request) = self.inputs.peers.try_recv() {
+            peers::handle_request(request, &mut self.machine, &mut self.replies, now);
         }
         for input in self.publisher.operator.queued_inputs() {
             self.handle_recovery_input(input, now);

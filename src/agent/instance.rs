@@ -38,7 +38,9 @@ use super::{
 };
 use crate::{
     config::Config,
-    handle::{Command, Handle, live_config::LiveConfig, planner_link::PlannerLink},
+    handle::{
+        Command, Handle, live_config::LiveConfig, peers_link::PeersLink, planner_link::PlannerLink,
+    },
     http,
     net::{advertise::Advertised, sockets::Sockets, transport},
     operator::{
@@ -202,6 +204,7 @@ impl Agent {
         let (request_tx, request_rx) = mpsc::channel(CHANNEL_CAPACITY);
         let (update_tx, update_rx) = mpsc::channel(CHANNEL_CAPACITY);
         let (planner_tx, planner_rx) = mpsc::channel(1);
+        let (peers_tx, peers_rx) = mpsc::channel(CHANNEL_CAPACITY);
         let (change_tx, change_rx) = mpsc::channel(membership_rpc::MAX_QUEUED_REQUESTS);
         let (key_change_tx, key_change_rx) = mpsc::channel(key_reload::MAX_QUEUED_CHANGES);
 
@@ -215,6 +218,7 @@ impl Agent {
             datagrams,
             commands: command_rx,
             planner: planner_rx,
+            peers: peers_rx,
             requests: request_rx,
             provider_updates: provider_updates::ProviderUpdates::new(update_rx),
             crash_watch,
@@ -241,7 +245,8 @@ impl Agent {
         // carries the operator's state.
         let (publisher, snapshots) =
             Publisher::new(&machine, about.clone(), &pollers, loop_hooks, &remembered);
-        let handle = operator.attach(create_handle(snapshots, command_tx, &publisher, &config));
+        let mut handle = operator.attach(create_handle(snapshots, command_tx, &publisher, &config));
+        handle.peers = PeersLink::new(peers_tx);
         let channels = &handle.channels;
         channels.is_draining.send_replace(is_draining);
         channels

@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, fmt, net::SocketAddr, ops::Deref};
 
 use chronik_core::{
     bootstrap::{Certificate, ClusterId},
+    mode::VoterSource,
     node::{Endpoints, NodeId, NodeName},
 };
 use schemars::JsonSchema;
@@ -75,10 +76,6 @@ pub(crate) struct BootstrapResponse {
     pub(crate) move_data_aside: bool,
 }
 
-/// Why an initial member does not pass as a voter yet. Without that flag, its server may still be starting.
-pub(crate) const VOTE_UNCONFIRMED: &str = "this host is an initial member, but nothing has reported that the cluster has formed; \
-     if it consists only of agents, start them with --replace-voters";
-
 impl BootstrapResponse {
     /// Returns true if the agents have agreed on a cluster, and this decision shows no sign of a server.
     pub(crate) fn has_only_agents(&self) -> bool {
@@ -89,9 +86,11 @@ impl BootstrapResponse {
         }
     }
 
-    /// Returns true if this host votes in a cluster that has formed. One without a server is never `established`.
-    pub(crate) fn has_vote(&self) -> bool {
-        let has_formed = self.established || self.serverless;
+    /// Returns true if this host votes in a cluster that has formed, or on a list that the agents keep. `source`
+    /// is `None` if it is unknown.
+    pub(crate) fn has_vote(&self, source: Option<VoterSource>) -> bool {
+        let is_kept_by_agents = self.serverless || source == Some(VoterSource::Agents);
+        let has_formed = self.established || is_kept_by_agents;
         has_formed && self.me.as_ref().is_some_and(|me| me.voter)
     }
 
@@ -312,7 +311,9 @@ pub struct Leader {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ServerRequest {
-    /// The server's id, which it stores with its data.
+    /// The server's id, which it stores with its data. A server that follows `GET /v1/peers` may leave it out. The
+    /// report then stands for the server on this host, and is no heartbeat.
+    #[serde(default = "ServerRequest::unnamed")]
     pub server_id: String,
     /// True if the server has cluster data.
     pub has_state: bool,
@@ -338,6 +339,13 @@ pub struct ServerRequest {
     /// directory as data loss.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unwritten: bool,
+}
+
+impl ServerRequest {
+    /// Returns the value of a missing `server_id`. An empty one, as from an unset variable, remains an error.
+    pub(crate) fn unnamed() -> String {
+        "(this host)".to_owned()
+    }
 }
 
 /// The request body of `PUT /v1/bootstrap/established`, which reports that the cluster has formed.

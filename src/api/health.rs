@@ -5,7 +5,7 @@ use chronik_core::{escape::shown, node::NodeId, string_enum::StringEnum};
 use chronik_rules::status::Code;
 
 use super::{
-    bootstrap::{DecisionName, Server, VOTE_UNCONFIRMED},
+    bootstrap::{DecisionName, Server},
     status::{ClusterStatus, Progress, ServerStatus},
     voters::VotersResponse,
 };
@@ -218,11 +218,6 @@ impl HealthEvidence {
         }
         if self.is_voter {
             return None;
-        }
-
-        let mut voters = self.status.iter().flat_map(|status| &status.voters);
-        if voters.any(|voter| voter.id == Some(self.id)) {
-            return Some(VOTE_UNCONFIRMED);
         }
         Some("this host is not a voter: see `chronik-agent status`")
     }

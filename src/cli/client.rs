@@ -16,6 +16,7 @@ use std::{
 
 use axum::body::{Body, HttpBody as _};
 use bytes::Bytes;
+use chronik_core::mode::VoterSource;
 use chronik_core::node::PersonName;
 use futures_util::stream::BoxStream;
 use http_body_util::BodyExt;
@@ -221,6 +222,17 @@ impl Client {
     /// given the decision.
     pub(crate) async fn peek_bootstrap(&self) -> Result<BootstrapResponse, ClientError> {
         self.get_json(BOOTSTRAP_PEEK_PATH).await
+    }
+
+    /// Returns whose list of voters counts, or `None` if the agent is too old to say.
+    pub(crate) async fn voter_source(&self) -> Result<Option<VoterSource>, ClientError> {
+        #[derive(serde::Deserialize)]
+        struct Response {
+            voter_source: Option<VoterSource>,
+        }
+
+        let response: Response = self.get_json("/v1/quorum").await?;
+        Ok(response.voter_source)
     }
 
     pub(crate) async fn post<T: DeserializeOwned>(

@@ -2,7 +2,7 @@
 
 use std::{str::FromStr, time::Duration};
 
-use chronik_core::membership::MemberStatus;
+use chronik_core::{membership::MemberStatus, mode::VoterSource};
 
 use super::{
     client::{Client, ClientError, RawApiResponse, with_query},
@@ -128,6 +128,7 @@ impl Condition {
         self,
         client: &Client,
         response: &RawApiResponse,
+        source: Option<VoterSource>,
     ) -> Result<ConditionStatus, ClientError> {
         match self {
             Self::Joined => {
@@ -156,7 +157,7 @@ impl Condition {
             }
             Self::Bootstrap | Self::Established | Self::Vote => {
                 let bootstrap = client.parse(self.path(), response)?;
-                return Ok(self.evaluate_decision(&bootstrap));
+                return Ok(self.evaluate_decision(&bootstrap, source));
             }
         }
 
@@ -164,14 +165,18 @@ impl Condition {
     }
 
     /// Checks one of the conditions that depend on the bootstrap decision.
-    fn evaluate_decision(self, bootstrap: &api::bootstrap::BootstrapResponse) -> ConditionStatus {
+    fn evaluate_decision(
+        self,
+        bootstrap: &api::bootstrap::BootstrapResponse,
+        source: Option<VoterSource>,
+    ) -> ConditionStatus {
         if bootstrap.decision == DecisionName::Conflict {
             return ConditionStatus::Conflict(bootstrap.why());
         }
 
         let must_wait = bootstrap.decision == DecisionName::Wait;
         let is_met = match self {
-            Self::Vote => bootstrap.has_vote(),
+            Self::Vote => bootstrap.has_vote(source),
             Self::Established => bootstrap.established,
             Self::Joined | Self::Members(_) | Self::Quorum | Self::Bootstrap => !must_wait,
         };
@@ -179,11 +184,8 @@ impl Condition {
             return ConditionStatus::Met;
         }
 
-        let is_initial_member = bootstrap.decision == DecisionName::Bootstrap;
         let why = if must_wait {
             bootstrap.why()
-        } else if self == Self::Vote && is_initial_member && bootstrap.has_only_agents() {
-            api::bootstrap::VOTE_UNCONFIRMED.to_owned()
         } else if self == Self::Vote {
             "this host is not a voter yet: see `chronik-agent voters`".to_owned()
         } else {
@@ -243,7 +245,12 @@ impl Condition {
                 result => result?,
             };
 
-            match self.evaluate(client, &response)? {
+            let source = if self == Self::Vote {
+                waiting.retry(async || client.voter_source().await).await?
+            } else {
+                None
+            };
+            match self.evaluate(client, &response, source)? {
                 ConditionStatus::Met => return Ok(ConditionWaitResult::Met(response)),
                 ConditionStatus::Conflict(why) => return Ok(ConditionWaitResult::Conflict(why)),
                 ConditionStatus::Unmet(missing) => {

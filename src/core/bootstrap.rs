@@ -99,8 +99,8 @@ pub use status::{Server, Status};
 pub use storage::distrust_reasons::UntrustedRecord;
 pub use storage::outbox::UnsavedRecord;
 pub use storage::record::{AcceptedProposal, BootstrapRecord, NodeRecord, PerClusterNameState};
-pub(crate) use storage::start_history::is_further;
 pub use storage::start_history::{BootstrapRecipient, LastStart, StartHistory};
+pub(crate) use storage::start_history::{ServerUse, is_further};
 pub(crate) use timers::pull_spread;
 
 /// The name under which a recovery abandons the old cluster in gossip.
@@ -763,6 +763,7 @@ impl Bootstrap {
             cluster_id,
             voters: list.voters.clone(),
             config_index: Some(list.index.value),
+            has_creator: false,
         })
     }
 
@@ -770,6 +771,73 @@ impl Bootstrap {
     pub(crate) fn has_had_server(&self) -> bool {
         let mut reports = self.paxos.replicated_state().reports.values();
         reports.any(|report| report.claimed_clusters().next().is_some())
+    }
+
+    /// Returns true if any server has reported that it has data of this cluster, or runs in it.
+    pub(crate) fn has_report_about(&self, cluster_id: ClusterId) -> bool {
+        self.paxos.replicated_state().has_report_about(cluster_id)
+    }
+
+    /// Returns true if the last report of the node `id` says that its server has data of this cluster.
+    pub(crate) fn claims_data(&self, id: NodeId, cluster_id: ClusterId) -> bool {
+        let claim = self.paxos.replicated_state().data_claim_of(id);
+        claim.is_some_and(|claim| claim.cluster_id == cluster_id)
+    }
+
+    /// Returns true if the local server has data, or may have had data of this cluster.
+    pub(crate) fn has_server_had_data(&self, cluster_id: ClusterId) -> bool {
+        let history = self.paxos.record().start_history(cluster_id);
+        let has_begun = history.is_some_and(|history| history.begun);
+        self.inputs.server_holds_data()
+            || (has_begun && self.server_use(cluster_id) == ServerUse::Started)
+    }
+
+    /// Returns what the local server may have done in this cluster.
+    pub(crate) fn server_use(&self, cluster_id: ClusterId) -> ServerUse {
+        if self.inputs.server_holds_data() {
+            return ServerUse::Started;
+        }
+
+        let history = self.paxos.record().start_history(cluster_id);
+        history.map_or(ServerUse::Unused, |history| {
+            history.server_use(self.inputs.server())
+        })
+    }
+
+    /// Records that the local server has been given its peers, and may start with them at any time.
+    pub(crate) fn record_peers_given(&mut self, cluster_id: ClusterId, now: Instant) {
+        let history = self.paxos.record().start_history(cluster_id);
+        let server = self.inputs.server();
+        if history.is_none_or(|history| history.server_use(server) == ServerUse::Unused) {
+            self.paxos
+                .update_start_history(cluster_id, StartHistory::record_peers_given);
+            self.finish_input(now);
+        }
+    }
+
+    /// Returns true if the saved record shows that the local server may have started in this cluster.
+    pub(crate) fn has_saved_start(&self, cluster_id: ClusterId) -> bool {
+        self.outbox.record().may_have_started_in(cluster_id)
+    }
+
+    /// Forgets that the local server has run, on an operator's word that it has no data.
+    pub(crate) fn forget_server_starts(&mut self, cluster_id: ClusterId, now: Instant) {
+        self.paxos.update_start_history(cluster_id, |history| {
+            *history = StartHistory::new(cluster_id);
+        });
+
+        let claim = self.paxos.record().own_data_claim();
+        let last_id = self.inputs.server().map(|server| &server.server_id);
+        match last_id.or(claim.map(|claim| &claim.server_id)) {
+            Some(id) => {
+                let report = ServerReport {
+                    once: true,
+                    ..ServerReport::blank(id.clone())
+                };
+                self.server_attests(report, now);
+            }
+            None => self.finish_input(now),
+        }
     }
 
     /// Returns the initial configurations of the active clusters, if there may be several and none has had a server.

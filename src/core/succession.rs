@@ -8,6 +8,8 @@
 //! from which the quorum, the status and the expiry of members follow.
 //!
 //! - `departures` finds the voters that are permanently gone. `intent`, `policy` and `schedule` choose the ballots.
+//! - `seats` orders and numbers the voters, `creator` chooses the host that creates the server's cluster, and `peers`
+//!   applies both to one node's view.
 //! - `renewal` starts a new list without a live majority, from the inventories that `operator/cloud/inventory` takes.
 //! - `voter_hosts` remembers the current voters' instances for that, and nothing about earlier ones.
 //! - `abandoned` deletes the initial configuration of a cluster that has ended with its hosts.
@@ -17,6 +19,7 @@
 mod abandoned;
 mod announcement;
 mod consensus;
+mod creator;
 mod departures;
 mod inquiry;
 mod intent;
@@ -24,46 +27,50 @@ mod inventory;
 #[cfg(test)]
 mod model_check;
 mod notes;
+mod peers;
 mod policy;
 mod renewal;
 mod report;
 mod schedule;
+mod seats;
+mod view;
 mod voter_hosts;
 
-use std::{
-    collections::BTreeSet,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use minicbor::{Decode, Encode};
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::intent::Intent;
 use self::{
     abandoned::{EndCheck, Rivalry},
     announcement::Readiness,
-    consensus::{Body, Consensus, DurableState, Message, Outgoing, VoterList, Voters},
+    consensus::{Body, Consensus, DurableState, Message, Outgoing, Vote, VoterList, Voters},
     departures::Departures,
     inquiry::Inquiry,
+    intent::CreatorOrder,
     notes::Notes,
+    peers::Seating,
     policy::{Policy, target_size},
     renewal::{Renewal, RenewalView},
     schedule::{BallotSchedule, Proposal},
+    seats::Seats,
 };
 pub use self::{
     announcement::announced_voters,
+    creator::Asker,
     departures::{digest, has_quorum_after_retirements, is_retirement_known},
     intent::{Participation, SuccessionRequest},
     inventory::{Inventory, InventoryRequest},
     notes::{Departure, Obstacle},
+    peers::{CreatorRefused, MissingCreator, NoPeers, Peer, PeerStatus, Peers},
     policy::{replaces_voters, seeks_vote, unlisted_hosts, waiting_hosts},
     report::VoterListReport,
     voter_hosts::VoterHosts,
 };
+pub(crate) use self::{intent::Intent, view::SuccessionView};
 use crate::{
-    bootstrap::{Cluster, ClusterId, DisplayList, InitialConfig},
-    discovery::Discovery,
+    bootstrap::{Cluster, ClusterId, DataLoss, DisplayList, InitialConfig, ServerUse},
     membership::{Member, Membership, ReservedTag},
     node::NodeId,
 };
@@ -74,6 +81,8 @@ pub const HANDOVER_TIMEOUT: Duration = Duration::from_secs(25);
 /// The turn in which a voter settles a ballot that it has accepted, because the proposer seems to be gone. Otherwise the
 /// next ballot, however much later, would have to carry out that outdated change.
 const SETTLE_TURN: u32 = 2;
+/// The longest time that a ballot for an operator's choice of the creator may take to begin.
+pub const CREATOR_ORDER_TIMEOUT: Duration = Duration::from_secs(8);
 /// Time after which a host that the platform does not list is no longer new, but lacks its tag.
 const NEW_HOST_TIME: Duration = Duration::from_secs(90);
 /// Limit on the messages that wait for the disk. A lost message only costs a ballot.
@@ -91,33 +100,22 @@ pub struct SuccessionRecord {
     pub hosts: VoterHosts,
 }
 
-/// What a node knows beside the succession's own state.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct SuccessionView<'a> {
-    /// The cluster according to bootstrap.
-    pub(crate) cluster: &'a Cluster,
-    pub(crate) membership: &'a Membership,
-    pub(crate) discovery: &'a Discovery,
-    /// True if gossip is encrypted, so that every member is trusted.
-    pub(crate) has_key: bool,
-    /// The voter whose server's data this node has, because that one's agent has lost its state.
-    pub(crate) predecessor: Option<NodeId>,
-    /// False if a server has listed the voters, or if this node's identity or state is in doubt.
-    pub(crate) may_change: bool,
-    /// True if a server has ever reported data of the cluster.
-    pub(crate) has_had_server: bool,
-}
-
-/// The wire format. Its variant numbers set it apart from the messages of the membership RPC.
+/// The wire format. Its variant numbers set it apart from the messages of the membership RPC. The seats belong to the
+/// list in the same message, and agents before 0.9.0 skip them.
 #[derive(Debug, Encode, Decode)]
 enum Envelope {
     #[n(32)]
-    Succession(#[n(0)] ClusterId, #[n(1)] Message),
+    Succession(#[n(0)] ClusterId, #[n(1)] Message, #[n(2)] Option<Seats>),
     /// Asks for the recipient's list, and for the hosts of its voters.
     #[n(33)]
     Inquiry(#[n(0)] ClusterId),
     #[n(34)]
-    Hosts(#[n(0)] ClusterId, #[n(1)] VoterList, #[n(2)] VoterHosts),
+    Hosts(
+        #[n(0)] ClusterId,
+        #[n(1)] VoterList,
+        #[n(2)] VoterHosts,
+        #[n(3)] Option<Seats>,
+    ),
 }
 
 /// A decoded message from a peer.
@@ -216,12 +214,82 @@ impl Succession {
             && self.policy(list, view).can_relieve()
     }
 
-    /// Returns the voters of `cluster_id`, if they have changed since the bootstrap.
-    pub(crate) fn voters(&self, cluster_id: ClusterId) -> Option<&BTreeSet<NodeId>> {
+    /// Returns the voters of `cluster` in the order of their seats, each with its ordinal, if they have changed since
+    /// the bootstrap.
+    pub(crate) fn voters(&self, cluster: &Cluster) -> Option<Vec<(NodeId, Option<u32>)>> {
         let (id, consensus) = self.current.as_ref()?;
-        let list = consensus.list();
-        let has_changed = *id == cluster_id && list.index > 0;
-        has_changed.then_some(&list.voters)
+        if *id != cluster.id || consensus.list().index == 0 {
+            return None;
+        }
+
+        // The record of an earlier release has no seats until the first update.
+        let Some(seats) = consensus.seats() else {
+            let voters = consensus.list().voters.iter();
+            return Some(voters.map(|id| (*id, None)).collect());
+        };
+
+        // A ballot may have changed no more than the creator, or an address.
+        let founders = cluster.founding.iter().flat_map(InitialConfig::ids);
+        if seats.occupied().map(|seat| seat.holder).eq(founders) {
+            return None;
+        }
+
+        let voters = seats.occupied();
+        Some(
+            voters
+                .map(|seat| (seat.holder, Some(seat.ordinal)))
+                .collect(),
+        )
+    }
+
+    /// Returns true if the voters have chosen a host to create the server's cluster.
+    pub(crate) fn has_creator(&self) -> bool {
+        let seats = self.consensus().and_then(Consensus::seats);
+        seats.is_some_and(|seats| seats.creation.creator.is_some())
+    }
+
+    /// Returns the answer to a request for the peers.
+    pub(crate) fn peers(
+        &self,
+        asker: Asker,
+        view: &SuccessionView<'_>,
+        now: Instant,
+    ) -> Result<Peers, NoPeers> {
+        let seating = self.seating(view).ok_or(NoPeers::ListedByServer)?;
+
+        // The seats end with the first change that a server makes to its own list.
+        let listed = view.bootstrap.current_cluster();
+        let is_unchanged = listed.is_some_and(|cluster| {
+            let voters = &seating.policy.list.voters;
+            cluster.voters.len() == voters.len() && voters.iter().all(|id| cluster.has_voter(*id))
+        });
+        if view.is_listed_by_server && !is_unchanged {
+            return Err(NoPeers::ListedByServer);
+        }
+        if view.is_listed_by_server {
+            return seating.answer(Asker::Observer, now);
+        }
+        seating.answer(asker, now)
+    }
+
+    /// Makes this node ask for the role of creator, on an operator's word that no server has data.
+    pub(crate) fn order_creation(
+        &mut self,
+        loss: DataLoss,
+        view: &SuccessionView<'_>,
+        now: Instant,
+    ) -> Result<(), CreatorRefused> {
+        let seating = match self.seating(view) {
+            Some(seating) if !view.is_listed_by_server => seating,
+            Some(_) | None => return Err(NoPeers::ListedByServer.into()),
+        };
+        seating.check_order(loss, now)?;
+
+        self.intent.creator.order = Some(CreatorOrder {
+            replaces: seating.seats.creation,
+            until: now + CREATOR_ORDER_TIMEOUT,
+        });
+        Ok(())
     }
 
     /// Returns the voter whose `current_agent` is this node, unless this node has a vote of its own.
@@ -255,6 +323,13 @@ impl Succession {
         Some(announcement::encode(*cluster_id, consensus.announced()?))
     }
 
+    /// Returns the value of this node's [`ReservedTag::Seats`].
+    pub(crate) fn announced_seats(&self) -> Option<String> {
+        let consensus = self.consensus()?;
+        let list = consensus.announced()?;
+        Some(announcement::encode_seats(consensus.seats()?, list))
+    }
+
     /// Returns the value of this node's [`ReservedTag::VoterNotes`].
     pub(crate) fn notes(&self, view: &SuccessionView<'_>) -> Option<String> {
         if !self.may_vote(view) {
@@ -265,7 +340,13 @@ impl Succession {
         // A voter that is leaving permanently is announced while it is still alive.
         let lacks_voter = !self.departures.gone.is_empty()
             || self.policy(list, view).live_voters().count() < list.voters.len();
+        let server = if self.is_voter() {
+            view.bootstrap.server_use(view.cluster.id)
+        } else {
+            ServerUse::Unused
+        };
         let notes = Notes {
+            server,
             gone: self.departures.gone.clone(),
             keeps_voters: lacks_voter && self.is_voter() && self.intent.replace_after.is_none(),
             is_retiring: self.intent.is_retiring,
@@ -289,6 +370,9 @@ impl Succession {
         report.is_restarted = list.is_restarted();
         report.replace_after = self.intent.replace_after;
         report.has_had_server = view.has_had_server;
+        report.missing_creator = self
+            .seating(view)
+            .and_then(|seating| seating.missing_creator());
 
         for voter in list.voters.iter().filter(|voter| !policy.is_live(voter)) {
             if let Some(instance) = self.hosts.instance_of(voter) {
@@ -354,9 +438,11 @@ impl Succession {
                 continue;
             }
             if let Some(list) = announcement::list_of(member, view.cluster.id) {
-                self.learn(member.id, &list, view);
+                let seats = announcement::seats_of(member, &list);
+                self.learn(member.id, &list, seats, view);
             }
         }
+        self.derive_missing_seats(view);
 
         if let Some((from, message)) = self.deferred.take() {
             self.process(from, message, view, now);
@@ -385,7 +471,7 @@ impl Succession {
         view: &SuccessionView<'_>,
         now: Instant,
     ) {
-        let (Envelope::Succession(cluster_id, _)
+        let (Envelope::Succession(cluster_id, ..)
         | Envelope::Inquiry(cluster_id)
         | Envelope::Hosts(cluster_id, ..)) = envelope;
         if cluster_id != view.cluster.id {
@@ -394,10 +480,20 @@ impl Succession {
         self.select_cluster(view.cluster);
 
         match envelope {
-            Envelope::Succession(_, message) => self.process(from, message, view, now),
+            Envelope::Succession(_, message, seats) => {
+                self.learn(from, &message.list, seats.clone(), view);
+                self.derive_missing_seats(view);
+
+                if self.has_better_seats_for(&message, seats.as_ref()) {
+                    self.send_list(from);
+                } else {
+                    self.process(from, message, view, now);
+                }
+            }
             Envelope::Inquiry(_) => self.answer_inquiry(from),
-            Envelope::Hosts(_, list, hosts) => {
-                self.learn(from, &list, view);
+            Envelope::Hosts(_, list, hosts, seats) => {
+                self.learn(from, &list, seats, view);
+                self.derive_missing_seats(view);
                 if let Some((_, consensus)) = &self.current {
                     self.hosts.complete(&consensus.list().voters, hosts);
                 }
@@ -456,15 +552,20 @@ impl Succession {
         };
 
         let old_voters = consensus.list().voters.clone();
-        let view = RenewalView {
+        let old_index = consensus.list().index;
+        let renewal_view = RenewalView {
             membership,
             hosts: &self.hosts,
             scope,
             new_voters,
         };
-        let messages = renewal.handle_inventory(inventory, consensus, view, now);
+        let messages = renewal.handle_inventory(inventory, consensus, renewal_view, now);
 
-        if consensus.list().voters != old_voters {
+        let list = consensus.list().clone();
+        if list.index != old_index {
+            self.carry_seats_over(&list, view);
+        }
+        if list.voters != old_voters {
             tracing::warn!("most voters are terminated, so the remaining hosts start a new list");
             self.on_new_list(membership);
         }
@@ -523,11 +624,17 @@ impl Succession {
     }
 
     fn release_message(&mut self) -> Option<(NodeId, Envelope)> {
-        let (cluster_id, _) = self.current.as_ref()?;
+        let (cluster_id, consensus) = self.current.as_ref()?;
         let position = self.next_releasable(|to| to != self.me)?;
 
         let (to, message) = self.held.remove(position);
-        Some((to, Envelope::Succession(*cluster_id, message)))
+        let seats = consensus
+            .seats()
+            .filter(|seats| seats.describes(&message.list));
+        Some((
+            to,
+            Envelope::Succession(*cluster_id, message, seats.cloned()),
+        ))
     }
 
     /// Returns the position of the first message to such a recipient that need not wait for the disk.
@@ -583,6 +690,69 @@ impl Succession {
         }
     }
 
+    /// Returns the last seats that this node knows, with its view of their holders.
+    fn seating<'a>(&'a self, view: &'a SuccessionView<'a>) -> Option<Seating<'a>> {
+        let (cluster_id, consensus) = self.current.as_ref()?;
+        if *cluster_id != view.cluster.id {
+            return None;
+        }
+
+        Some(Seating {
+            me: self.me,
+            seats: consensus.state().seats.as_ref()?,
+            policy: self.policy(consensus.list(), view),
+            hosts: &self.hosts,
+            intent: &self.intent.creator,
+            view,
+        })
+    }
+
+    /// Gives the list its seats, if it has come without them.
+    fn derive_missing_seats(&mut self, view: &SuccessionView<'_>) {
+        if let Some(founding) = &view.cluster.founding
+            && let Some((_, consensus)) = &mut self.current
+            && consensus.state().seats.is_none()
+        {
+            let founders = founding.founders().iter();
+            let seats = Seats::initial(founders.map(|founder| (founder.id, founder.addr.ip())));
+            consensus.set_seats(seats);
+        }
+
+        let has_seats = self.consensus().and_then(Consensus::seats).is_some();
+        if !has_seats
+            && let Some(seats) = self.seating(view).map(|seating| seating.derive())
+            && let Some((_, consensus)) = &mut self.current
+        {
+            consensus.set_seats(seats);
+        }
+    }
+
+    /// Gives seats to the `list` that this node has just closed or renewed. The hosts that have dropped out of it can no
+    /// longer say what their servers have done.
+    fn carry_seats_over(&mut self, list: &VoterList, view: &SuccessionView<'_>) {
+        if let Some(mut seats) = self.seating(view).map(|seating| seating.follow(list))
+            && let Some((_, consensus)) = &mut self.current
+        {
+            seats.creation.may_have_data |= seats.creation.creator.is_some();
+            consensus.set_seats(seats);
+        }
+    }
+
+    /// Returns true if `message` begins a ballot that builds on `seats`, and this node's are better derived.
+    fn has_better_seats_for(&self, message: &Message, seats: Option<&Seats>) -> bool {
+        let own = self.consensus().and_then(Consensus::seats);
+        let is_better = own
+            .zip(seats)
+            .is_some_and(|(own, theirs)| own.index == theirs.index && own < theirs);
+        is_better && matches!(message.body, Body::Prepare(_))
+    }
+
+    fn send_list(&mut self, to: NodeId) {
+        if let Some(consensus) = self.consensus() {
+            self.hold(consensus.reply(to, Body::Learn));
+        }
+    }
+
     fn is_voter(&self) -> bool {
         self.consensus()
             .is_some_and(|consensus| consensus.list().voters.contains(&self.me))
@@ -599,16 +769,24 @@ impl Succession {
     /// Adopts `list` if it is later than this node's, and `from`, which reports that it has been chosen, can be
     /// trusted. With a gossip key, every member is trusted. Without one, any host can join and make that claim, so it
     /// is believed only if `from` is a voter, if this node has voted for that list, if no majority of the voters is alive
-    /// to ask, or if the list has been restarted by hosts that the providers list.
-    fn learn(&mut self, from: NodeId, list: &VoterList, view: &SuccessionView<'_>) {
+    /// to ask, or if the list has been restarted by hosts that the providers list. The same goes for `seats`.
+    fn learn(
+        &mut self,
+        from: NodeId,
+        list: &VoterList,
+        seats: Option<Seats>,
+        view: &SuccessionView<'_>,
+    ) {
         let Some(state) = self.consensus().map(Consensus::state) else {
             return;
         };
-        if !list.outranks(&state.list) {
+        let is_later = list.outranks(&state.list);
+        if !is_later && *list != state.list {
             return;
         }
 
-        let is_own_vote = list.index - 1 == state.list.index
+        let is_own_vote = is_later
+            && list.index - 1 == state.list.index
             && state
                 .accepted
                 .as_ref()
@@ -616,12 +794,25 @@ impl Succession {
         let is_trusted = view.has_key
             || state.list.voters.contains(&from)
             || is_own_vote
-            || !self.policy(&state.list, view).has_live_majority()
+            || (is_later && !self.policy(&state.list, view).has_live_majority())
             || (list.is_restarted() && is_announced_by_listed_majority(list, view));
+        let Some((_, consensus)) = &mut self.current else {
+            return;
+        };
+        if !is_trusted {
+            return;
+        }
 
-        if is_trusted && let Some((_, consensus)) = &mut self.current {
-            consensus.learn(list);
+        let has_new_voters = list.voters != consensus.list().voters;
+        consensus.learn(list);
+        if let Some(seats) = seats {
+            consensus.learn_seats(seats);
+        }
+
+        if has_new_voters {
             self.on_new_list(view.membership);
+        } else if is_later {
+            self.schedule.cancel();
         }
     }
 
@@ -642,9 +833,8 @@ impl Succession {
         }
     }
 
-    /// Learns the sender's list, passes the message to the consensus if this node may vote, and queues the replies.
+    /// Passes the message to the consensus if this node may vote, and queues the replies.
     fn process(&mut self, from: NodeId, message: Message, view: &SuccessionView<'_>, now: Instant) {
-        self.learn(from, &message.list, view);
         // A `Learn` message carries nothing but the list.
         if !self.may_vote(view) || message.body == Body::Learn {
             return;
@@ -656,7 +846,7 @@ impl Succession {
         let policy = self.policy(&list, view);
         if let Body::Prepare(vote) = &message.body
             && message.list == list
-            && !policy.agrees(from, &vote.voters, now)
+            && !(policy.agrees(from, &vote.voters, now) && self.agrees_to_seats(from, vote, view))
         {
             self.deferred = Some((from, message));
             return;
@@ -676,10 +866,21 @@ impl Succession {
         // makes the consensus adopt the new list.
         let replies = consensus.handle(from, message, |next| policy.agrees(from, next, now));
 
-        if consensus.list().index != list.index {
+        if consensus.list().voters != list.voters {
             self.on_new_list(view.membership);
+        } else if consensus.list().index != list.index {
+            self.schedule.cancel();
         }
+        self.derive_missing_seats(view);
         self.hold(replies);
+    }
+
+    /// An agent before 0.9.0 proposes no seats.
+    fn agrees_to_seats(&self, proposer: NodeId, vote: &Vote, view: &SuccessionView<'_>) -> bool {
+        match (&vote.seats, self.seating(view)) {
+            (Some(seats), Some(seating)) => seating.agrees(proposer, &vote.voters, seats),
+            (None, _) | (_, None) => true,
+        }
     }
 
     fn hold(&mut self, messages: Outgoing) {
@@ -757,7 +958,9 @@ impl Succession {
 
     fn answer_inquiry(&mut self, from: NodeId) {
         if let Some((cluster_id, consensus)) = &self.current {
-            let answer = Envelope::Hosts(*cluster_id, consensus.list().clone(), self.hosts.clone());
+            let list = consensus.list().clone();
+            let seats = consensus.seats().cloned();
+            let answer = Envelope::Hosts(*cluster_id, list, self.hosts.clone(), seats);
             self.unheld.push((from, answer));
         }
     }
@@ -793,8 +996,13 @@ impl Succession {
         let is_due = self
             .schedule
             .poll_ballot(&proposal, servers, &mut self.rng, now);
-        if is_due && let Some((_, consensus)) = &mut self.current {
-            let requests = consensus.propose(proposal.voters, self.rng.next_u64());
+        if is_due
+            && let Some(seating) = self.seating(view)
+            && let (seats, witnesses) = seating.proposal(&proposal.voters, now)
+            && let Some((_, consensus)) = &mut self.current
+        {
+            let nonce = self.rng.next_u64();
+            let requests = consensus.propose(proposal.voters, Some(seats), witnesses, nonce);
             self.hold(requests);
             self.deliver_own_messages(view, now);
         }
@@ -813,13 +1021,20 @@ impl Succession {
             return Some(proposal);
         }
 
-        // A vote that this node has accepted, but that has not led to a new list, belongs to a ballot that may have
-        // been interrupted. Proposing the current voters again settles that ballot.
-        state.accepted.is_some().then(|| Proposal {
+        let seating = self.seating(view)?;
+        let with_same_voters = |turn| Proposal {
             voters: state.list.voters.clone(),
             earliest: self.started,
-            turn: SETTLE_TURN,
-        })
+            turn,
+        };
+        if seating.wanted_creation(now).is_some() {
+            return Some(with_same_voters(0));
+        }
+
+        // A vote that this node has accepted, but that has not led to a new list, belongs to a ballot that may have
+        // been interrupted. Proposing the current voters again settles that ballot.
+        let is_due = state.accepted.is_some() || seating.is_outdated();
+        is_due.then(|| with_same_voters(SETTLE_TURN))
     }
 }
 

@@ -13,6 +13,7 @@ pub(crate) mod local_server;
 pub(crate) mod members;
 pub(crate) mod metrics;
 pub(crate) mod notices;
+pub(crate) mod peers;
 pub(crate) mod quorum;
 pub(crate) mod reachability;
 pub(crate) mod rtt;

@@ -18,7 +18,7 @@ use chronik_providers::nearest;
 use super::{
     endpoints::{
         bootstrap, clone, config, discovery, drain, events, info, join_leave, keys, local_server,
-        members, metrics, notices, quorum, reachability, rtt, ui, user_events,
+        members, metrics, notices, peers, quorum, reachability, rtt, ui, user_events,
     },
     openapi::{self, Route},
     response::{
@@ -130,6 +130,38 @@ fn cluster_routes() -> Vec<Route> {
         )
         .response_body::<api::failure_domains::QuorumResponse>()
         .long_poll(),
+    ]
+}
+
+/// Returns the routes under `/v1/peers`.
+fn peer_routes() -> Vec<Route> {
+    vec![
+        get(
+            "/v1/peers",
+            "this host's seat, all peers in seat order, and whether this host creates the \
+             cluster; fails until this host holds a seat",
+            peers::get,
+        )
+        .response_body::<api::peers::Peers>()
+        .parameter::<u16>(
+            "port",
+            "Return the peers as the plain text `HOST:PORT,…` instead, and record nothing.",
+        )
+        .parameter::<bool>(
+            "look",
+            "Record nothing, and take no part in the choice of the creator.",
+        )
+        .parameter::<bool>(
+            "launcher",
+            "True if a launcher such as `exec` asks, which reports each start of the server.",
+        ),
+        post(
+            "/v1/peers/creator",
+            "make this host the one that creates the cluster",
+            peers::appoint_creator,
+        )
+        .request_body::<api::peers::CreatorRequest>()
+        .response_body::<api::peers::Peers>(),
     ]
 }
 
@@ -554,6 +586,7 @@ fn routes() -> Vec<Route> {
         .response_body::<api::hosts::Hosts>(),
     ];
     routes.extend(cluster_routes());
+    routes.extend(peer_routes());
     routes.extend(bootstrap_routes());
     routes.extend(client_routes());
     routes.extend(voter_routes());

@@ -3,6 +3,7 @@
 
 pub(crate) mod adopt;
 pub(crate) mod affected_nodes_text;
+mod create;
 pub(crate) mod override_founders;
 pub(crate) mod verify_certificate;
 
@@ -32,6 +33,7 @@ use crate::{
 };
 use adopt::AdoptArgs;
 use affected_nodes_text::describe_directive_scope;
+use create::CreateArgs;
 use override_founders::OverrideArgs;
 use verify_certificate::VerifyArgs;
 
@@ -60,6 +62,11 @@ enum BootstrapSubcommand {
     ///
     /// Use this when the servers already have data.
     Adopt(AdoptArgs),
+    /// Make this host the one that creates the server's cluster
+    ///
+    /// Use this if `status` says that no host may create it, and you have verified that no server has data. It changes
+    /// the answer of /v1/peers.
+    Create(CreateArgs),
     /// Force a bootstrap with exactly the given initial cluster members
     ///
     /// Overrides the agents' current bootstrap state. Requires --i-will-lose-data if a cluster has already formed or a
@@ -188,6 +195,7 @@ pub(crate) async fn run(args: BootstrapArgs, output: &mut Output<'_>) -> Result<
         }
         Some(BootstrapSubcommand::Complete(args)) => complete(args, output).await,
         Some(BootstrapSubcommand::Adopt(args)) => adopt::run(args, output).await,
+        Some(BootstrapSubcommand::Create(args)) => create::run(args, output).await,
         Some(BootstrapSubcommand::Override(args)) => override_founders::run(args, output).await,
         Some(BootstrapSubcommand::Retract(args)) => retract(args, output).await,
         Some(BootstrapSubcommand::Resolve(args)) => resolve(args, output).await,

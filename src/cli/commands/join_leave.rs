@@ -292,7 +292,7 @@ async fn fetch_evidence(client: &Client, what: HealthCheck) -> Result<HealthEvid
         id: myself.id,
         // A surplus server is one that must wait because the cluster has enough voters.
         is_surplus: HealthEvidence::is_surplus(known.decision, reason_codes),
-        is_voter: known.has_vote(),
+        is_voter: known.has_vote(client.voter_source().await?),
         report: myself.server,
         voters,
         status,

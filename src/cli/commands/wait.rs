@@ -124,7 +124,7 @@ fn summary(
                 .cluster_id
                 .map(|id| id.to_string())
                 .unwrap_or_default();
-            if condition == Condition::Vote && bootstrap.serverless {
+            if condition == Condition::Vote && !bootstrap.established {
                 format!("This host is a voter in cluster {cluster}.")
             } else if condition == Condition::Vote {
                 format!("The local server is a voter in cluster {cluster}.")

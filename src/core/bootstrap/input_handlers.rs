@@ -42,7 +42,11 @@ use super::{
         state::{DirectiveScope, EntryId, ReplicatedState, Usage},
     },
     server_report::{EstablishedReport, ReportRefused, ServerReport, VoterRef, VoterReport},
-    storage::{data_progress, record::BootstrapRecord, start_history::EmptyServerClass},
+    storage::{
+        data_progress,
+        record::BootstrapRecord,
+        start_history::{EmptyServerClass, StartHistory},
+    },
     timers::{MAX_PEERS_PER_BATCH, SyncRole},
 };
 use crate::node::{Endpoints, NodeId, Role};
@@ -139,6 +143,9 @@ impl Bootstrap {
         }
         if report.has_state {
             self.inputs.end_wait();
+        } else if let Some(history) = &self.paxos.record().notes {
+            self.paxos
+                .update_start_history(history.cluster_id, StartHistory::record_empty_server);
         }
 
         // If a server that was told to join now has data, that data is attributed to the joined cluster.

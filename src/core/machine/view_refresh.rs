@@ -12,7 +12,7 @@ use super::{
     zone_of,
 };
 use crate::{
-    bootstrap::{Certificate, Contact, FounderExpectation, SeedView, Status},
+    bootstrap::{Certificate, Contact, DataLoss, FounderExpectation, SeedView, Status},
     escape::shown,
     gossip::{self, MetadataTooLarge},
     membership::{
@@ -22,7 +22,7 @@ use crate::{
     membership_rpc::AgentStatusReport,
     node::{Endpoints, NodeId, Role, Tags},
     quorum::Quorum,
-    succession::{Inventory, SuccessionMessage},
+    succession::{Asker, CreatorRefused, Inventory, NoPeers, Peers, SuccessionMessage},
 };
 
 /// Maximum number of servers that an agent pings at once because it must be in direct contact with them to bootstrap.
@@ -33,6 +33,7 @@ macro_rules! surroundings {
     ($machine:ident) => {
         Surroundings {
             bootstrap: &$machine.bootstrap,
+            gossip: &$machine.gossip,
             membership: &$machine.membership,
             discovery: &$machine.seeds.discovery,
             has_key: $machine.gossip.keyring().is_some(),
@@ -329,6 +330,57 @@ impl Machine {
         view.is_some_and(|view| self.voters.succession.can_hand_over(&view))
     }
 
+    /// Answers a request for this host's seat and peers. If the cluster needs a creator, this node applies for the role.
+    /// Unless [`Self::is_answer_durable`], an [`Asker::Server`] must get the peers only after the next write.
+    #[doc(hidden)]
+    pub fn ask_for_peers(&mut self, asker: Asker, now: Instant) -> Result<Peers, NoPeers> {
+        let view = surroundings!(self).view_for_server(&self.voters.succession)?;
+        let answer = self.voters.succession.peers(asker, &view, now);
+        if asker == Asker::Observer {
+            return answer;
+        }
+
+        let intent = &mut self.voters.succession.intent.creator;
+        match &answer {
+            Ok(_) => {
+                intent.has_asked = true;
+                intent.awaits_ballot = false;
+            }
+            Err(NoPeers::ChoosingCreator) => intent.awaits_ballot = true,
+            Err(NoPeers::AwaitingCreator(_)) => intent.has_asked = true,
+            Err(_) => return answer,
+        }
+
+        if let Ok(peers) = &answer
+            && asker == Asker::Server
+        {
+            self.bootstrap.record_peers_given(peers.cluster_id, now);
+        }
+        self.refresh_tracker.mark_outdated();
+        answer
+    }
+
+    /// Returns true if the record on disk shows that the local server may have started.
+    #[doc(hidden)]
+    pub fn is_answer_durable(&self, peers: &Peers) -> bool {
+        self.bootstrap.has_saved_start(peers.cluster_id)
+    }
+
+    /// Asks the voters to make this host the creator, on an operator's word that no server has data.
+    ///
+    /// # Errors
+    /// Fails without a seat or a quorum. Unless `loss` allows it, it also fails if a voter has reported data, or if
+    /// another live voter is the creator.
+    #[doc(hidden)]
+    pub fn order_creation(&mut self, loss: DataLoss, now: Instant) -> Result<(), CreatorRefused> {
+        let view = surroundings!(self).view_for_server(&self.voters.succession)?;
+        let cluster_id = view.cluster.id;
+        self.voters.succession.order_creation(loss, &view, now)?;
+
+        self.bootstrap().forget_server_starts(cluster_id, now);
+        Ok(())
+    }
+
     /// Handles the answer to [`Self::inventory_request`]. One to an earlier request is ignored.
     #[doc(hidden)]
     pub fn handle_inventory(&mut self, inventory: &Inventory, now: Instant) {
@@ -385,10 +437,12 @@ impl Machine {
         self.voters.succession.update(view.as_ref(), now);
 
         let announcement = self.voters.succession.announcement();
+        let seats = self.voters.succession.announced_seats();
         let notes = view.and_then(|view| self.voters.succession.notes(&view));
         let tags = [
             (ReservedTag::VoterNotes, notes.as_deref()),
             (ReservedTag::Succession, announcement.as_deref()),
+            (ReservedTag::Seats, seats.as_deref()),
             (ReservedTag::Successor, self.voters.succession.readiness()),
         ];
         let published = &self.gossip.own_metadata().tags;

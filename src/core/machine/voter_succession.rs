@@ -1,19 +1,23 @@
 //! Connects the succession of voters to what gossip and bootstrap know. The succession lets the agents replace voters
 //! by themselves until a server reports a voter list.
 
+use std::collections::BTreeSet;
+
 use crate::{
-    bootstrap::{Bootstrap, Cluster, Successors, Voter, VoterName},
+    bootstrap::{Bootstrap, Cluster, Decision, Reason, Successors, Voter, VoterName},
     discovery::Discovery,
+    gossip::Gossip,
     membership::Membership,
     mode::VoterSource,
     node::{Endpoints, NodeId},
-    succession::{Participation, Succession, SuccessionView, VoterListReport},
+    succession::{NoPeers, Participation, Succession, SuccessionView, VoterListReport},
 };
 
 /// The parts of the machine that the succession reads.
 #[derive(Clone, Copy)]
 pub(super) struct Surroundings<'a> {
     pub(super) bootstrap: &'a Bootstrap,
+    pub(super) gossip: &'a Gossip,
     pub(super) membership: &'a Membership,
     pub(super) discovery: &'a Discovery,
     pub(super) has_key: bool,
@@ -26,46 +30,70 @@ impl<'a> Surroundings<'a> {
     pub(super) fn view(self, succession: &Succession) -> Option<SuccessionView<'a>> {
         let cluster = self.bootstrap.cluster()?;
         let is_in_doubt = self.is_duplicate || self.bootstrap.fault().is_some();
+        let is_listed_by_server = self.source(succession) != VoterSource::Agents;
 
         Some(SuccessionView {
             cluster,
+            bootstrap: self.bootstrap,
+            gossip: self.gossip,
             membership: self.membership,
             discovery: self.discovery,
             has_key: self.has_key,
             predecessor: succession
                 .predecessor(|voter| self.bootstrap.current_agent_of(voter, cluster.id)),
-            may_change: !is_in_doubt && self.source(succession) == VoterSource::Agents,
+            is_listed_by_server,
+            may_change: !is_in_doubt && !is_listed_by_server,
             has_had_server: self.bootstrap.has_had_server(),
         })
+    }
+
+    /// Returns the view for a request of the local server, unless this agent or that server belongs elsewhere.
+    pub(super) fn view_for_server(
+        self,
+        succession: &Succession,
+    ) -> Result<SuccessionView<'a>, NoPeers> {
+        let decision = self.bootstrap.decision();
+        let has_other_data = matches!(
+            decision.reasons(),
+            [Reason::ClusterGivenUp { .. } | Reason::ServerDisagrees { .. }]
+        );
+        let may_be_copy = self
+            .bootstrap
+            .fault()
+            .is_some_and(Reason::is_quarantine_fault);
+
+        if has_other_data || may_be_copy || matches!(decision, Decision::Conflict(_)) {
+            return Err(NoPeers::NoCluster);
+        }
+        self.view(succession).ok_or(NoPeers::NoCluster)
     }
 
     /// Returns the voters that have taken the place of the initial members, unless bootstrap has a server's list.
     pub(super) fn successors(self, succession: &Succession) -> Option<Successors> {
         let cluster = self.bootstrap.cluster()?;
-        let chosen = succession.voters(cluster.id)?;
+        let chosen = succession.voters(cluster)?;
         if self.bootstrap.has_server_list() {
             return None;
         }
-        if let Some(reported) = self.bootstrap.voters_listed_by(chosen) {
+        let mut agents: BTreeSet<_> = chosen.iter().map(|(id, _)| *id).collect();
+        if let Some(reported) = self.bootstrap.voters_listed_by(&agents) {
             return Some(reported);
         }
 
-        // As with an initial member, the vote goes with the server's data if its agent has lost its state.
-        let mut agents = chosen.clone();
-        for voter in chosen {
-            let is_other_agent = agents.insert(self.bootstrap.current_agent_of(*voter, cluster.id));
-            if is_other_agent {
-                agents.remove(voter);
-            }
+        let mut voters = Vec::new();
+        for (voter, ordinal) in chosen {
+            // As with an initial member, the vote goes with the server's data if its agent has lost its state.
+            let current_agent = self.bootstrap.current_agent_of(voter, cluster.id);
+            let is_other_agent = agents.insert(current_agent);
+            let agent = if is_other_agent { current_agent } else { voter };
+            voters.push(describe_voter(agent, ordinal, cluster, self.membership));
         }
 
-        let voters = agents
-            .iter()
-            .map(|id| describe_voter(*id, cluster, self.membership));
         Some(Successors {
             cluster_id: cluster.id,
-            voters: voters.collect(),
+            voters,
             config_index: None,
+            has_creator: succession.has_creator(),
         })
     }
 
@@ -100,7 +128,13 @@ impl<'a> Surroundings<'a> {
     }
 }
 
-fn describe_voter(id: NodeId, cluster: &Cluster, membership: &Membership) -> Voter {
+/// An initial member keeps the ordinal that it has among the founders, even if it has been replaced and has returned.
+fn describe_voter(
+    id: NodeId,
+    ordinal: Option<u32>,
+    cluster: &Cluster,
+    membership: &Membership,
+) -> Voter {
     if let Some(founder) = cluster.voters.iter().find(|voter| voter.id == Some(id)) {
         return founder.clone();
     }
@@ -108,7 +142,7 @@ fn describe_voter(id: NodeId, cluster: &Cluster, membership: &Membership) -> Vot
     let member = membership.members.get(&id);
     Voter {
         id: Some(id),
-        ordinal: None,
+        ordinal: ordinal.and_then(|ordinal| ordinal.try_into().ok()),
         name: member.map(|member| VoterName(member.name.clone())),
         endpoints: member.map_or_else(Endpoints::new, |member| member.endpoints.clone()),
     }

@@ -58,6 +58,8 @@ reserved_tags! {
     Recovery = "chronik.recovery",
     /// A digest of where an agent with `--replace-voters` looks for hosts, if it finds its own and can list them all.
     Scope = "chronik.scope",
+    /// The seats of the list in [`Self::Succession`].
+    Seats = "chronik.seats",
     /// The public ids of the secrets that the host uses and trusts.
     Secrets = "chronik.secrets",
     /// The digests of the provider specs that share an API quota, each followed by `!` while its provider fails.

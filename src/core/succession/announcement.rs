@@ -1,11 +1,19 @@
-//! Encodes the succession's reserved tags: an agent's readiness, and a voter list as `CLUSTER_ID:INDEX:ID,ID,…`.
+//! Encodes the succession's reserved tags: an agent's readiness, a voter list as `CLUSTER_ID:INDEX:ID,ID,…`, and that
+//! list's seats.
 
-use super::consensus::VoterList;
+use super::{
+    consensus::VoterList,
+    seats::{Creation, Derivation, Seat, Seats},
+};
 use crate::{
     bootstrap::ClusterId,
     membership::{Member, ReservedTag},
     node::NodeId,
 };
+
+/// The flags in the tag for the seats.
+const FORCED: char = 'f';
+const MAY_HAVE_DATA: char = 'd';
 
 /// What an agent that replaces voters says about itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,4 +73,97 @@ fn decode(value: &str) -> Option<(ClusterId, VoterList)> {
         .map(|id| id.parse().ok())
         .collect::<Option<_>>()?;
     Some((cluster.parse().ok()?, VoterList { index, voters }))
+}
+
+/// Encodes the seats of `list` as `SIZE;HIGHEST_ORDINAL;DERIVED_AT;CHANGES;CREATOR;FLAGS;HOLDER/ORDINAL/IP,…`. A voter is
+/// named by its position in the list, so that the record still fits into a datagram.
+pub(super) fn encode_seats(seats: &Seats, list: &VoterList) -> String {
+    let name = |id: NodeId| match list.voters.iter().position(|voter| *voter == id) {
+        Some(position) => position.to_string(),
+        None => id.to_string(),
+    };
+
+    let mut entries = Vec::new();
+    for seat in &seats.entries {
+        let ip = seat.ip.map(|ip| ip.to_string()).unwrap_or_default();
+        entries.push(format!("{}/{}/{ip}", name(seat.holder), seat.ordinal));
+    }
+
+    let mut flags = String::new();
+    if seats.creation.is_forced {
+        flags.push(FORCED);
+    }
+    if seats.creation.may_have_data {
+        flags.push(MAY_HAVE_DATA);
+    }
+
+    let fields = [
+        seats.size.to_string(),
+        seats.highest_ordinal.to_string(),
+        seats.derivation.index.to_string(),
+        seats.derivation.changes.to_string(),
+        seats.creation.creator.map(name).unwrap_or_default(),
+        flags,
+        entries.join(","),
+    ];
+    fields.join(";")
+}
+
+/// Returns the seats that `member` announces with `list`.
+pub(super) fn seats_of(member: &Member, list: &VoterList) -> Option<Seats> {
+    decode_seats(ReservedTag::Seats.of(&member.tags)?, list)
+}
+
+/// Ignores the further fields of later releases.
+pub(super) fn decode_seats(value: &str, list: &VoterList) -> Option<Seats> {
+    let fields: Vec<&str> = value.split(';').collect();
+    let [
+        size,
+        highest,
+        derived_at,
+        changes,
+        creator,
+        flags,
+        entries,
+        ..,
+    ] = fields[..]
+    else {
+        return None;
+    };
+
+    let entries = entries.split(',').map(|entry| decode_seat(entry, list));
+    Some(Seats {
+        index: list.index,
+        derivation: Derivation {
+            index: derived_at.parse().ok()?,
+            changes: changes.parse().ok()?,
+        },
+        size: size.parse().ok()?,
+        entries: entries.collect::<Option<_>>()?,
+        highest_ordinal: highest.parse().ok()?,
+        creation: Creation {
+            creator: decode_node(creator, list),
+            is_forced: flags.contains(FORCED),
+            may_have_data: flags.contains(MAY_HAVE_DATA),
+        },
+    })
+}
+
+fn decode_seat(entry: &str, list: &VoterList) -> Option<Seat> {
+    let mut parts = entry.split('/');
+    let holder = decode_node(parts.next()?, list)?;
+
+    Some(Seat {
+        holder,
+        ordinal: parts.next()?.parse().ok()?,
+        ip: parts.next()?.parse().ok(),
+        is_vacant: !list.voters.contains(&holder),
+    })
+}
+
+fn decode_node(name: &str, list: &VoterList) -> Option<NodeId> {
+    match name.parse() {
+        Ok(position) => list.voters.iter().nth(position).copied(),
+        Err(_) => name.parse().ok(),
+    }
 }

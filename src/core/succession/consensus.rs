@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use minicbor::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
+use super::seats::Seats;
 use crate::node::NodeId;
 
 pub(super) type Voters = BTreeSet<NodeId>;
@@ -81,6 +82,10 @@ pub(super) struct Vote {
     pub(super) ballot: Ballot,
     #[n(1)]
     pub(super) voters: Voters,
+    /// `None` if an agent before 0.9.0 has proposed or relayed the vote.
+    #[n(2)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) seats: Option<Seats>,
 }
 
 /// A message about the list that follows `list`, which is the sender's.
@@ -133,6 +138,9 @@ pub(super) struct DurableState {
     pub(super) was_voter: bool,
     pub(super) promised: Option<Ballot>,
     pub(super) accepted: Option<Vote>,
+    /// The last known seats, which may be those of an earlier list.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) seats: Option<Seats>,
 }
 
 impl DurableState {
@@ -146,6 +154,7 @@ impl DurableState {
             was_voter,
             promised: None,
             accepted: None,
+            seats: None,
         }
     }
 }
@@ -155,6 +164,8 @@ impl DurableState {
 enum Proposal {
     Preparing {
         proposed: Vote,
+        /// The voters that must promise, besides a majority.
+        witnesses: Voters,
         promises: BTreeMap<NodeId, Option<Vote>>,
     },
     Accepting {
@@ -217,12 +228,38 @@ impl Consensus {
             was_voter,
             promised: None,
             accepted: None,
+            seats: self.state.seats.take(),
         };
         *self = Self::new(self.me, state);
     }
 
-    /// Starts a ballot for `voters` as the next list, in place of any earlier ballot of this node.
-    pub(super) fn propose(&mut self, voters: Voters, nonce: u64) -> Outgoing {
+    /// Returns the seats of the present list, if they are known.
+    pub(super) fn seats(&self) -> Option<&Seats> {
+        let seats = self.state.seats.as_ref()?;
+        seats.describes(&self.state.list).then_some(seats)
+    }
+
+    /// Adopts `seats` if they belong to the present list, unless this node's are as well derived.
+    pub(super) fn learn_seats(&mut self, seats: Seats) {
+        let is_better = self.seats().is_none_or(|own| seats < *own);
+        if is_better && seats.describes(&self.state.list) {
+            self.set_seats(seats);
+        }
+    }
+
+    pub(super) fn set_seats(&mut self, seats: Seats) {
+        self.state.seats = Some(seats);
+    }
+
+    /// Starts a ballot for `voters` as the next list, in place of any earlier ballot of this node. It goes on
+    /// only if all `witnesses` agree.
+    pub(super) fn propose(
+        &mut self,
+        voters: Voters,
+        seats: Option<Seats>,
+        witnesses: Voters,
+        nonce: u64,
+    ) -> Outgoing {
         self.round = self.round.saturating_add(1);
         let proposed = Vote {
             ballot: Ballot {
@@ -230,10 +267,12 @@ impl Consensus {
                 nonce,
             },
             voters,
+            seats,
         };
 
         self.proposal = Some(Proposal::Preparing {
             proposed: proposed.clone(),
+            witnesses,
             promises: BTreeMap::new(),
         });
         self.to_voters(&Body::Prepare(proposed))
@@ -398,7 +437,12 @@ impl Consensus {
 
     /// Records a promise. Once a majority has promised, asks the voters to accept.
     fn count_promise(&mut self, from: NodeId, ballot: Ballot, accepted: Option<Vote>) -> Outgoing {
-        let Some(Proposal::Preparing { proposed, promises }) = &mut self.proposal else {
+        let Some(Proposal::Preparing {
+            proposed,
+            witnesses,
+            promises,
+        }) = &mut self.proposal
+        else {
             return Vec::new();
         };
         if proposed.ballot != ballot || !self.state.list.voters.contains(&from) {
@@ -407,7 +451,8 @@ impl Consensus {
 
         promises.insert(from, accepted);
         let list = &self.state.list;
-        if !list.has_majority(|voter| promises.contains_key(voter)) {
+        let has_promised = |voter: &NodeId| promises.contains_key(voter);
+        if !list.has_majority(has_promised) || !witnesses.iter().all(has_promised) {
             return Vec::new();
         }
 
@@ -415,7 +460,7 @@ impl Consensus {
         let earlier = promises.values().flatten().max_by_key(|vote| vote.ballot);
         let vote = Vote {
             ballot,
-            voters: earlier.unwrap_or(proposed).voters.clone(),
+            ..earlier.unwrap_or(proposed).clone()
         };
 
         self.proposal = Some(Proposal::Accepting {
@@ -445,11 +490,15 @@ impl Consensus {
             voters: vote.voters.clone(),
         };
         let concerned = &list.voters | &chosen.voters;
+        let seats = vote.seats.clone();
         self.learn(&chosen);
+        if let Some(seats) = seats {
+            self.learn_seats(seats);
+        }
         self.to_all(&concerned, &Body::Learn)
     }
 
-    fn reply(&self, to: NodeId, body: Body) -> Outgoing {
+    pub(super) fn reply(&self, to: NodeId, body: Body) -> Outgoing {
         vec![(
             to,
             Message {

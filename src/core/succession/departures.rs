@@ -128,7 +128,11 @@ pub(super) fn is_terminated(instance: &str, membership: &Membership) -> bool {
 }
 
 /// Returns the evidence that needs no waiting time.
-fn proof_of_departure(voter: NodeId, policy: &Policy<'_>, hosts: &VoterHosts) -> Option<Departure> {
+pub(super) fn proof_of_departure(
+    voter: NodeId,
+    policy: &Policy<'_>,
+    hosts: &VoterHosts,
+) -> Option<Departure> {
     let membership = policy.membership;
     let member = membership.members.get(&voter);
     if member.is_some_and(|member| Notes::of(member).is_retiring) {

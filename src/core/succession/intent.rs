@@ -2,11 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::{
-    notes::Notes,
-    policy::{Policy, seeks_vote},
-    schedule::Proposal,
-};
+use super::{notes::Notes, policy::Policy, schedule::Proposal, seats::Creation};
 use crate::{
     membership::{Member, MemberStatus},
     node::NodeId,
@@ -39,8 +35,27 @@ pub struct SuccessionRequest {
     pub until: Instant,
 }
 
+/// What the local server and the operator have asked about the creation of the server's cluster.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct CreatorIntent {
+    /// True once the local server has asked whether it creates the cluster.
+    pub(crate) has_asked: bool,
+    /// True while its answer depends on a ballot for this node as the creator.
+    pub(crate) awaits_ballot: bool,
+    pub(super) order: Option<CreatorOrder>,
+}
+
+/// An operator's command to make this node the creator.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct CreatorOrder {
+    /// The state that the command was checked against. It lapses with that, so that only one of two commands succeeds.
+    pub(super) replaces: Creation,
+    pub(super) until: Instant,
+}
+
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Intent {
+    pub(crate) creator: CreatorIntent,
     pub(crate) participation: Participation,
     /// The value of `--replace-failed`; `None` for `never`.
     pub(crate) replace_after: Option<Duration>,
@@ -93,7 +108,7 @@ impl Intent {
             return Some(proposal);
         }
 
-        if !policy.membership.members.get(&me).is_some_and(seeks_vote) {
+        if !policy.seeks_vote(&me) {
             return None;
         }
         let mut proposal = if policy.has_vacancy() {

@@ -1,8 +1,10 @@
-//! Encodes [`ReservedTag::VoterNotes`], a list of words such as `terminated=ID`. A healthy cluster has none.
+//! Encodes [`ReservedTag::VoterNotes`], a list of words such as `terminated=ID`. A healthy cluster without a
+//! server has none.
 
 use std::collections::BTreeMap;
 
 use crate::{
+    bootstrap::ServerUse,
     membership::{Member, ReservedTag},
     node::NodeId,
 };
@@ -38,6 +40,8 @@ pub enum Obstacle {
 /// What an agent tells the others, beside its list of voters.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Notes {
+    /// What this voter's server may have done.
+    pub(super) server: ServerUse,
     /// The voters that this voter takes for permanently gone.
     pub(super) gone: BTreeMap<NodeId, Departure>,
     /// True if a voter is missing, and this one runs with `--replace-failed never`.
@@ -66,6 +70,11 @@ impl Notes {
             });
         }
 
+        match self.server {
+            ServerUse::Unused => {}
+            ServerUse::Answered => words.push("answered".to_owned()),
+            ServerUse::Started => words.push("started".to_owned()),
+        }
         if self.keeps_voters {
             words.push("keeps_voters".to_owned());
         }
@@ -92,6 +101,8 @@ impl Notes {
                 "terminated" => notes.add_gone(value, Departure::Terminated),
                 "retired" => notes.add_gone(value, Departure::Retired),
                 "unlisted" => notes.add_gone(value, Departure::Unlisted),
+                "answered" => notes.server = ServerUse::Answered,
+                "started" => notes.server = ServerUse::Started,
                 "keeps_voters" => notes.keeps_voters = true,
                 "retiring" => notes.is_retiring = true,
                 "awaits_listing" => notes.awaits_listing = true,

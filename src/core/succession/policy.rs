@@ -217,6 +217,15 @@ impl Policy<'_> {
         self.list.has_majority(|id| self.is_live(id))
     }
 
+    /// Returns true if this agent has started so recently that it may simply not have met the voters yet.
+    pub(super) fn is_still_joining(&self, now: Instant) -> bool {
+        now < self.started + UNKNOWN_DELAY && !self.has_live_majority()
+    }
+
+    pub(super) fn seeks_vote(&self, id: &NodeId) -> bool {
+        self.membership.members.get(id).is_some_and(seeks_vote)
+    }
+
     pub(super) fn live_voters(&self) -> impl Iterator<Item = &Member> {
         let members = &self.membership.members;
         let voters = self.list.voters.iter().filter_map(|id| members.get(id));

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use super::{
     departures::is_terminated,
     notes::{Departure, Notes, Obstacle},
+    peers::MissingCreator,
 };
 use crate::{
     bootstrap::Cluster,
@@ -31,6 +32,8 @@ pub struct VoterListReport {
     pub obstacle: Option<Obstacle>,
     /// True if a server has reported data, which rules out a new list.
     pub has_had_server: bool,
+    /// Set if a server waits for a cluster that no host may create.
+    pub missing_creator: Option<MissingCreator>,
     /// The names of the members that count a restarted list, which this agent cannot verify.
     pub rivals: Vec<String>,
     /// The instances of the missing voters, which gossip may have forgotten.

@@ -194,7 +194,7 @@ fn find_proposal(snapshot: &Snapshot, cluster_id: ClusterId) -> Option<&Override
     proposals.find(|proposal| proposal.founding.id() == cluster_id)
 }
 
-fn data_loss_consent(i_will_lose_data: bool) -> DataLoss {
+pub(super) fn data_loss_consent(i_will_lose_data: bool) -> DataLoss {
     if i_will_lose_data {
         DataLoss::Allowed
     } else {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use axum::{
     body::Body,
     extract::State,
-    http::{HeaderMap, Uri},
+    http::{HeaderMap, StatusCode, Uri},
     response::Response,
 };
 use bytes::Bytes;
@@ -114,7 +114,11 @@ pub(crate) async fn handle_report(
         .map(|id| parse_field("configured_cluster", &id))
         .transpose()?;
 
-    let request: schema::ServerRequest = read_json(&headers, body, SERVER_BODY_HINT).await?;
+    let mut request: schema::ServerRequest = read_json(&headers, body, SERVER_BODY_HINT).await?;
+    let is_unnamed = request.server_id == schema::ServerRequest::unnamed();
+    if is_unnamed {
+        complete_unnamed_report(api, &mut request)?;
+    }
     let named_cluster = request
         .cluster_id
         .as_deref()
@@ -145,6 +149,13 @@ pub(crate) async fn handle_report(
         forward_report(api, report).await?
     };
 
+    // No heartbeat will repeat this report, and the server may create its cluster on the strength of the response.
+    let snapshot = api.handle.snapshot();
+    if is_unnamed && let Some(fault) = &snapshot.founding.fault {
+        let detail = snapshot.explain(fault);
+        return Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, detail));
+    }
+
     let bootstrap = Status {
         decision,
         ..Status::clone(&api.handle.snapshot().founding)
@@ -156,6 +167,31 @@ pub(crate) async fn handle_report(
         Some(request.server_id)
     };
     Ok((response, reporting_server))
+}
+
+/// Makes a report without a server id stand for the server on this host, in the cluster in which the host votes.
+fn complete_unnamed_report(api: &Api, request: &mut schema::ServerRequest) -> Result<(), Problem> {
+    if api.shared.driver.is_some() {
+        return Err(Problem::bad_request(format!(
+            "`server_id` is missing, which --server needs: {SERVER_BODY_HINT}"
+        )));
+    }
+
+    let snapshot = api.handle.snapshot();
+    let me = snapshot.about.id;
+    request.once = true;
+    request.server_id = match &snapshot.founding.server {
+        Some(last) => last.report.server_id.to_string(),
+        None => me.to_string(),
+    };
+
+    let cluster = snapshot.founding.cluster.as_ref();
+    if let Some(cluster) = cluster.filter(|cluster| request.has_state && cluster.has_voter(me)) {
+        request
+            .cluster_id
+            .get_or_insert_with(|| cluster.id.to_string());
+    }
+    Ok(())
 }
 
 /// Returns the first value of `name` in the query string.
@@ -209,7 +245,7 @@ pub(crate) fn to_api_server(last: &LastReport, snapshot: &Snapshot) -> Option<sc
     })
 }
 
-fn parse_bool(key: &str, value: Option<&str>) -> Result<bool, Problem> {
+pub(super) fn parse_bool(key: &str, value: Option<&str>) -> Result<bool, Problem> {
     match value {
         None | Some("false") => Ok(false),
         Some("true" | "") => Ok(true),

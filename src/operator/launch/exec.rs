@@ -15,6 +15,7 @@ mod recorder;
 mod recovery;
 mod resume_record;
 mod running_settings;
+mod seat;
 pub(crate) mod server_config;
 mod space;
 mod supervisor;
@@ -44,6 +45,7 @@ use crate::{
 };
 use decision::Decision;
 use launcher::{End, Launcher, outcome_if_unmet};
+use seat::SeatVariables;
 use server_config::ServerConfigArgs;
 use without_agent::{AgentTimeout, Countdown};
 
@@ -160,6 +162,8 @@ async fn wait_for_launch(args: &ExecArgs, output: &mut Output<'_>) -> Result<End
     let client = args.at.client()?;
     let mut waiting = WaitProgress::new(args.timeout, output);
 
+    let seat_variables = SeatVariables::used_by(&args.configuration, &args.command);
+
     let end = match &dir {
         Some(dir) => {
             // Only a command that waits for the bootstrap decision starts the server, and so may restart it without the
@@ -175,6 +179,7 @@ async fn wait_for_launch(args: &ExecArgs, output: &mut Output<'_>) -> Result<End
                 command: &args.command,
                 configuration: &args.configuration,
                 condition: args.what,
+                uses_seat: !seat_variables.is_empty(),
                 agent_timeout,
                 countdown: Countdown::new(agent_timeout),
                 is_volume_missing: false,
@@ -183,7 +188,13 @@ async fn wait_for_launch(args: &ExecArgs, output: &mut Output<'_>) -> Result<End
             };
             Box::pin(launcher.run()).await
         }
-        None => start_without_data_dir(&client, args, &mut waiting).await,
+        None if seat_variables.is_empty() => {
+            start_without_data_dir(&client, args, &mut waiting).await
+        }
+        None => {
+            seat_variables.check_without_data_dir()?;
+            start_on_seat(&client, args, &mut waiting).await
+        }
     };
 
     match end {
@@ -283,6 +294,36 @@ async fn start_without_data_dir(
             None,
             waiting,
         )
+        .await?;
+    Ok(End::Start(prepared.command, None))
+}
+
+/// Waits for a seat, and renders a command that uses one, without any check of the server's data. Such a server follows
+/// the seats rather than the decision, so that is only read for the templates.
+async fn start_on_seat(
+    client: &Client,
+    args: &ExecArgs,
+    waiting: &mut WaitProgress<'_, '_>,
+) -> Result<End, CliError> {
+    let requester = DecisionRequester::Launcher(None);
+    let waited = args
+        .what
+        .wait(client, &requester, waiting.remaining(), waiting)
+        .await?;
+    if !matches!(waited, ConditionWaitResult::Met(_)) {
+        let outcome = outcome_if_unmet(&waited, waiting)?;
+        return Ok(End::Exit(outcome.unwrap_or(Outcome::TimedOut)));
+    }
+
+    let answer = seat::wait(client, waiting).await?;
+    let mut decision: Decision = waiting
+        .retry(async || client.get_json(BOOTSTRAP_PEEK_PATH).await)
+        .await?;
+    seat::add_variables(&answer, &mut decision.values);
+
+    let configuration = &args.configuration;
+    let prepared = decision
+        .prepare(client, configuration, &args.command, &[], None, waiting)
         .await?;
     Ok(End::Start(prepared.command, None))
 }

@@ -6,7 +6,7 @@ use chronik_core::{
     bootstrap::{Cluster, Reason},
     membership::{ReservedTag, held_back::HeldBack},
     problem_code::Code,
-    succession::{self, Obstacle},
+    succession::{self, MissingCreator, Obstacle},
 };
 
 use super::{
@@ -128,6 +128,8 @@ pub(super) fn list_problems(situation: &Situation<'_>) -> Vec<Problem> {
     let report = situation.facts.voter_list;
     let mut problems = Vec::from_iter(unlisted_hosts(situation));
 
+    problems.extend(report.missing_creator.as_ref().map(missing_creator));
+
     if report.is_restarted {
         let message = "the agents have started a new list of voters after the loss of a majority";
         let fix = "if a server runs on these hosts, check its own quorum and data, which the new \
@@ -144,6 +146,28 @@ pub(super) fn list_problems(situation: &Situation<'_>) -> Vec<Problem> {
         problems.push(Problem::new(Code::VoterListConflict, None, message).with_fix(fix));
     }
     problems
+}
+
+/// A cluster that began before it could have a creator is probably running, so that case is only a note.
+fn missing_creator(cause: &MissingCreator) -> Problem {
+    let problem = match cause {
+        MissingCreator::Lost(name) => {
+            let message = format!(
+                "{name} was chosen to create the cluster, but is down or gone, and no other server \
+                 has reported data"
+            );
+            Problem::new(Code::CreatorMissing, None, message)
+        }
+        MissingCreator::NeverChosen => {
+            let message = "no host is told to create the cluster, because a server may have \
+                           started earlier without reporting its data";
+            Problem::note(Code::CreatorMissing, None, message)
+        }
+    };
+    problem.with_fix(
+        "a server that has data must report it to PUT /v1/server; if none has any, run \
+         `chronik-agent bootstrap create` on one host that holds a seat",
+    )
 }
 
 /// Returns a problem if the list is shorter than it should be.

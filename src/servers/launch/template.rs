@@ -210,6 +210,14 @@ impl TemplateRenderer {
     }
 }
 
+/// Returns the variables that the template `text` reads without defining them.
+pub(crate) fn variables(text: &str) -> BTreeSet<String> {
+    match Environment::new().template_from_str(text) {
+        Ok(template) => template.undeclared_variables(false).into_iter().collect(),
+        Err(_) => BTreeSet::new(),
+    }
+}
+
 /// Returns the template expression at `range` in `text`, for an error message. If the range covers only a suffix such
 /// as `.field` or `[0]`, the variable name before it is included.
 fn full_expression(text: &str, range: Range<usize>) -> Option<&str> {

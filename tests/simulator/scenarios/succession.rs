@@ -3,6 +3,7 @@
 mod defaults;
 mod group;
 mod scaling;
+mod seats;
 
 use std::{collections::BTreeSet, time::Duration};
 

@@ -45,7 +45,8 @@ pub(super) fn adapt(
 
     let only_lacks_cluster =
         decision.group().is_some() || decision.reasons() == [Reason::NobodyAdmits];
-    if !has_run && only_lacks_cluster && cannot_form(inputs, cluster, voters) {
+    let needs_founders = !has_run && !successors.has_creator;
+    if needs_founders && only_lacks_cluster && cannot_form(inputs, cluster, voters) {
         let reasons = vec![override_reason(inputs, cluster, voters)];
         return Decision::Wait { reasons };
     }
@@ -57,6 +58,11 @@ pub(super) fn adapt(
     let with_voters = |mut group: Group| {
         group.voters.clone_from(voters);
         group.me.voter = is_voter;
+        if successors.config_index.is_none() && group.me.ordinal.is_none() {
+            let me = Some(inputs.own_entry().id);
+            let own_entry = voters.iter().find(|voter| voter.id == me);
+            group.me.ordinal = own_entry.and_then(|voter| voter.ordinal);
+        }
         group
     };
     match decision {

@@ -9,6 +9,8 @@ pub(crate) struct Successors {
     pub(crate) voters: Vec<Voter>,
     /// The version of a server's list; `None` for the agents' own.
     pub(crate) config_index: Option<u64>,
+    /// True if the voters have chosen a host to create the server's cluster, which then needs no initial member.
+    pub(crate) has_creator: bool,
 }
 
 impl Successors {

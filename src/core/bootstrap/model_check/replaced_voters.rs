@@ -195,6 +195,7 @@ fn decide(
         endpoints: founder(*host).endpoints,
     };
     let successors = Successors {
+        has_creator: false,
         cluster_id: CERTIFICATE.id(),
         voters: state.list.iter().map(voter).collect(),
         config_index: (mutant == Some(Mutant::TakesListForServers)).then_some(1),

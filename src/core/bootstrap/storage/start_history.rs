@@ -12,6 +12,8 @@ use crate::bootstrap::{
 /// is used instead of a new [`BootstrapRecipient`] variant so that older agent versions can still read the state file.
 /// They take it for another server's id, and make their server wait.
 const ANONYMOUS: &str = "(anonymous request)";
+/// The placeholder for a caller that was given its peers, rather than the decision to bootstrap.
+const PEERS_REQUEST: &str = "(request for peers)";
 
 /// What an agent remembers about starting its local server in one cluster. It is used to tell a new server from one
 /// that has lost its data.
@@ -73,9 +75,16 @@ impl BootstrapRecipient {
     /// Returns the value that records a `bootstrap` decision given to a caller of unknown identity: the request had no
     /// server id, and no server had sent one before.
     pub(crate) fn anonymous() -> Self {
+        Self::placeholder(ANONYMOUS)
+    }
+
+    fn peers_request() -> Self {
+        Self::placeholder(PEERS_REQUEST)
+    }
+
+    fn placeholder(name: &str) -> Self {
         Self::Server(
-            ANONYMOUS
-                .to_owned()
+            name.to_owned()
                 .try_into()
                 .expect("the constant is a valid server id"),
         )
@@ -84,7 +93,7 @@ impl BootstrapRecipient {
     /// Returns true if no server with a known id has been told to initialise the cluster. An API client that gave no
     /// server id does not count.
     fn is_unclaimed(&self) -> bool {
-        *self == Self::Nobody || *self == Self::anonymous()
+        *self == Self::Nobody || *self == Self::anonymous() || *self == Self::peers_request()
     }
 
     /// Returns true if a server other than `id` may have been told to initialise the cluster.
@@ -101,6 +110,18 @@ pub(crate) enum EmptyServerClass {
     New,
     /// The server may have initialised earlier and then lost its data.
     PossibleDataLoss,
+}
+
+/// What the local server may have done, as far as its agent knows.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+pub(crate) enum ServerUse {
+    /// It has not been allowed to start, or has since reported that it is empty.
+    #[default]
+    Unused,
+    /// It has been given its peers, and may have joined them.
+    Answered,
+    /// It has reported data, or may have created a cluster on the decision to bootstrap.
+    Started,
 }
 
 impl StartHistory {
@@ -120,6 +141,34 @@ impl StartHistory {
     /// Returns true if a local server has been told to initialise, or has been started, in this cluster.
     pub(crate) fn may_have_started(&self) -> bool {
         self.begun || self.told != BootstrapRecipient::Nobody
+    }
+
+    /// Returns what the server may have done. `report` is its last one, if it has made any since the agent started.
+    pub(crate) fn server_use(&self, report: Option<&ServerReport>) -> ServerUse {
+        let is_known_to_be_new = report.is_some_and(|report| {
+            !report.has_state && self.classify_empty_server(report) == EmptyServerClass::New
+        });
+        let has_peers = self.told == BootstrapRecipient::peers_request();
+        let may_have_created = self.begun || (self.may_have_started() && !has_peers);
+
+        if may_have_created && !is_known_to_be_new {
+            ServerUse::Started
+        } else if has_peers {
+            ServerUse::Answered
+        } else {
+            ServerUse::Unused
+        }
+    }
+
+    pub(crate) fn record_peers_given(&mut self) {
+        self.told = BootstrapRecipient::peers_request();
+    }
+
+    /// Records that nothing has come of the peers that the server was given.
+    pub(crate) fn record_empty_server(&mut self) {
+        if self.told == BootstrapRecipient::peers_request() {
+            self.told = BootstrapRecipient::Nobody;
+        }
     }
 
     /// Records that the server has been started, with its member number if it has one. `is_newcomer` is true if it adds

@@ -4,7 +4,7 @@ use std::{ffi::OsString, mem, path::Path, process::Command, sync::Arc, time::Dur
 
 use chronik_core::server_version::MinorVersion;
 use chronik_rules::launch::{
-    self, Check, Data, Facts, Instruction, LaunchStage, Obstacle, Permission,
+    self, Check, Data, Facts, Instruction, LaunchStage, Obstacle, ObstacleKind, Permission,
     without_agent::{Assessment, Findings},
 };
 
@@ -18,7 +18,7 @@ use super::{
     recorder::{Recorder, is_other_kind},
     recovery::{Restorer, TaskOutcome},
     resume_record::ResumeRecord,
-    running_settings,
+    running_settings, seat,
     server_config::ServerConfigArgs,
     space,
     supervisor::Supervised,
@@ -63,6 +63,8 @@ pub(super) struct Launcher<'a, 'b, 'c> {
     pub(super) command: &'a [OsString],
     pub(super) configuration: &'a ServerConfigArgs,
     pub(super) condition: Condition,
+    /// True if the command's templates use this host's seat, for which it must then wait.
+    pub(super) uses_seat: bool,
     pub(super) agent_timeout: AgentTimeout,
     pub(super) countdown: Countdown,
     /// True if the agent last said that a volume is missing. A resume record in the directory is then ignored, because
@@ -92,6 +94,8 @@ struct Round {
     facts: Facts,
     verdict: DiskVerdict,
     decision: Option<Decision>,
+    /// The response of `/v1/peers`, if the command uses it.
+    seat: Option<serde_json::Value>,
     /// What must be done once the server may start.
     start_step: Option<Box<dyn StartStep>>,
     installed_version: Option<MinorVersion>,
@@ -521,6 +525,9 @@ impl Launcher<'_, '_, '_> {
                 if !has_old_data {
                     opened.old_data = OldDataCheck::default();
                 }
+                if self.uses_seat && !has_old_data {
+                    return self.check_seat(round).await;
+                }
             }
             // This asks the agent whether the cluster can do without the data, so that it may be moved aside.
             (Check::OldData, found, _) => {
@@ -561,6 +568,25 @@ impl Launcher<'_, '_, '_> {
             }
             _ => unreachable!("the table asks for {check:?} only after the checks that it needs"),
         }
+        Ok(Next::Check)
+    }
+
+    /// Adds this host's seat to the round's decision, or pauses and begins a new round.
+    ///
+    /// It asks even while the decision is to wait, because the choice of a creator ends one such wait.
+    async fn check_seat(&mut self, round: &mut Round) -> Result<Next, CliError> {
+        let answer = match seat::request(self.client).await? {
+            Ok(answer) => answer,
+            Err(reason) => {
+                let obstacle = ObstacleKind::Delayed.because(reason);
+                return self.pause(obstacle, RECHECK_INTERVAL, Next::Round).await;
+            }
+        };
+
+        if let Some(decision) = &mut round.decision {
+            seat::add_variables(&answer, &mut decision.values);
+        }
+        round.seat = Some(answer);
         Ok(Next::Check)
     }
 
@@ -751,9 +777,12 @@ impl Launcher<'_, '_, '_> {
         // This inspects the data one last time, and increments any start counter in the directory.
         let starting = server.data.record_start()?;
         let begun = true;
-        let last_decision = Decision::request(client, &starting, begun, self.waiting).await?;
+        let mut last_decision = Decision::request(client, &starting, begun, self.waiting).await?;
         if !last_decision.allows_start() {
             return Ok(Next::Reopen);
+        }
+        if let Some(answer) = &round.seat {
+            seat::add_variables(answer, &mut last_decision.values);
         }
         if !last_decision.is_like(decision) {
             // The agent has already recorded the start, so start with the latest decision.

@@ -5,6 +5,7 @@ mod template_lookup;
 mod tests;
 
 use std::{
+    collections::BTreeSet,
     ffi::{OsStr, OsString},
     io,
     path::{Path, PathBuf},
@@ -27,7 +28,7 @@ use crate::{
             error::ExecError,
             own_settings,
             setting_origin::config_error,
-            template::{TemplateError, TemplateRenderer},
+            template::{self, TemplateError, TemplateRenderer},
             wrapped_command::ServerCommandLine,
         },
     },
@@ -127,6 +128,31 @@ impl ServerConfigArgs {
     /// Returns the paths of the generated files, which do not count as server data.
     pub(crate) fn outputs(&self) -> &[PathBuf] {
         &self.outputs
+    }
+
+    /// Returns the variables that the user's templates read, and that `--set` does not define. A template that cannot
+    /// be read has none; rendering it reports the error.
+    pub(super) fn template_variables(&self, words: &[OsString]) -> BTreeSet<String> {
+        let command = self.unrendered_command(words, &[]);
+        let inline = command.argv.iter().chain(command.env.values());
+        let mut texts = Vec::from_iter(inline.filter_map(|text| text.to_str().map(str::to_owned)));
+
+        for template in &self.templates {
+            if matches!(template, Template::File(_))
+                && let Ok((_, text)) = template.read()
+            {
+                texts.push(text);
+            }
+        }
+
+        let mut names: BTreeSet<_> = texts
+            .iter()
+            .flat_map(|text| template::variables(text))
+            .collect();
+        for (key, _) in &self.set {
+            names.remove(key);
+        }
+        names
     }
 
     /// Returns true if any built-in template is used.

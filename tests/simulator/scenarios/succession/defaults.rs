@@ -201,7 +201,7 @@ fn is_voter(group: &Group, host: HostIndex) -> bool {
     voters.contains(&group.cluster.world.id(host))
 }
 
-fn confirm_termination(group: &mut Group, host: HostIndex) {
+pub(super) fn confirm_termination(group: &mut Group, host: HostIndex) {
     let checker = group.cluster.hosts[0];
     let confirmed = digest(&instance(host));
     group.cluster.world.drive_machine(checker, |machine, now| {

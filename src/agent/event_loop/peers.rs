@@ -1,0 +1,27 @@
+//! Passes the requests about this host's seat to the state machine.
+
+use std::time::Instant;
+
+use chronik_core::{machine::Machine, succession::Asker};
+
+use super::pending_replies::PendingReplies;
+use crate::handle::{HandleError, peers_link::PeersRequest};
+
+pub(super) fn handle_request(
+    request: PeersRequest,
+    machine: &mut Machine,
+    replies: &mut PendingReplies,
+    now: Instant,
+) {
+    match request {
+        PeersRequest::Ask { asker, reply } => match machine.ask_for_peers(asker, now) {
+            Ok(peers) if asker == Asker::Server && !machine.is_answer_durable(&peers) => {
+                replies.reply_after_write(reply, Ok(peers));
+            }
+            answer => replies.reply_after_iteration(reply, answer.map_err(HandleError::Refused)),
+        },
+        PeersRequest::OrderCreation { loss, reply } => {
+            replies.reply_after_write(reply, machine.order_creation(loss, now));
+        }
+    }
+}

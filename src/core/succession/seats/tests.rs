@@ -1,0 +1,190 @@
+//! Tests how the seats follow the list of voters.
+
+use super::*;
+use crate::succession::{
+    announcement::{decode_seats, encode_seats},
+    consensus::{Consensus, DurableState},
+};
+
+#[test]
+fn successor_inherits_the_seat_with_a_new_ordinal() {
+    // The successor's id sorts first, and the founders' ids are not in the order of their seats.
+    let seats = change(&founded([7, 5, 6]), &[7, 6], 3);
+    assert_eq!(holders(&seats), [Some(7), None, Some(6)]);
+    assert_eq!(seats.entries[1].ip, Some(ip(5)));
+
+    let seats = change(&seats, &[7, 6, 1], 3);
+
+    assert_eq!(holders(&seats), [Some(7), Some(1), Some(6)]);
+    assert_eq!(ordinals(&seats), [1, 4, 3]);
+    assert_eq!(seats.entries[1].ip, Some(ip(1)));
+}
+
+#[test]
+fn successor_in_a_handover_has_no_seat_until_the_voter_is_removed() {
+    let seats = change(&founded([1, 2, 3]), &[1, 2, 3, 4], 3);
+    assert_eq!(holders(&seats), [Some(1), Some(2), Some(3)]);
+
+    let seats = change(&seats, &[2, 3, 4], 3);
+
+    assert_eq!(holders(&seats), [Some(4), Some(2), Some(3)]);
+    assert_eq!(ordinals(&seats), [4, 2, 3]);
+}
+
+#[test]
+fn cancelled_handover_uses_up_an_ordinal() {
+    let seats = change(&founded([1, 2, 3]), &[1, 2, 3, 4], 3);
+    let seats = change(&seats, &[1, 2, 3], 3);
+    let seats = change(&seats, &[1, 3], 3);
+
+    let seats = change(&seats, &[1, 3, 4], 3);
+
+    assert_eq!(ordinals(&seats), [1, 5, 3]);
+}
+
+#[test]
+fn replaced_voter_that_returns_is_a_new_member() {
+    let seats = change(&founded([1, 2, 3]), &[1, 3], 3);
+
+    let seats = change(&seats, &[1, 2, 3], 3);
+
+    assert_eq!(holders(&seats), [Some(1), Some(2), Some(3)]);
+    assert_eq!(ordinals(&seats), [1, 4, 3]);
+}
+
+#[test]
+fn new_agent_beside_a_voters_data_keeps_its_ordinal() {
+    let seats = change(&founded([1, 2, 3]), &[1, 3], 3);
+    let hosts = Hosts {
+        current_agent_of: &|agent| if agent == id(2) { id(9) } else { agent },
+        ..hosts(3)
+    };
+
+    let seats = seats.follow(&list(2, &[1, 3, 9]), &hosts);
+
+    assert_eq!(holders(&seats), [Some(1), Some(9), Some(3)]);
+    assert_eq!(ordinals(&seats), [1, 2, 3]);
+}
+
+#[test]
+fn added_seats_stay_in_place_when_another_voter_is_replaced() {
+    let seats = change(&founded([1, 2, 3]), &[1, 2, 3, 9], 5);
+    let seats = change(&seats, &[1, 2, 3, 9, 8], 5);
+    let seats = change(&seats, &[1, 3, 9, 8], 5);
+
+    let seats = change(&seats, &[1, 3, 9, 8, 7], 5);
+
+    assert_eq!(holders(&seats), [1, 7, 3, 9, 8].map(Some));
+}
+
+#[test]
+fn smaller_size_drops_the_vacant_seat_and_keeps_the_ordinals() {
+    let seats = change(&founded([1, 2, 3]), &[2, 3], 2);
+
+    assert_eq!(holders(&seats), [Some(2), Some(3)]);
+    assert_eq!(ordinals(&seats), [2, 3]);
+}
+
+#[test]
+fn list_of_an_earlier_release_keeps_the_founders_in_their_seats() {
+    let seats = founded([7, 5, 6]).derive(&list(4, &[1, 2, 5]), &hosts(3));
+
+    assert_eq!(holders(&seats), [Some(1), Some(5), Some(2)]);
+    assert_eq!(ordinals(&seats), [4, 2, 5]);
+    assert!(seats.creation.may_have_data);
+}
+
+/// One agent has seen 9 take the first seat. The other was upgraded later, and can only go by the ids.
+#[test]
+fn agent_that_has_missed_fewer_changes_has_the_better_seats() {
+    let founded = founded([1, 2, 3]);
+    let latest = list(4, &[3, 8, 9]);
+    let informed = founded
+        .derive(&list(2, &[2, 3, 9]), &hosts(3))
+        .derive(&latest, &hosts(3));
+    let uninformed = founded.derive(&latest, &hosts(3));
+
+    for order in [[&informed, &uninformed], [&uninformed, &informed]] {
+        let mut agent = Consensus::new(id(3), DurableState::initial(id(3), Voters::new()));
+        agent.learn(&latest);
+        for seats in order {
+            agent.learn_seats(seats.clone());
+        }
+
+        assert_eq!(holders(agent.seats().unwrap()), [9, 8, 3].map(Some));
+    }
+}
+
+#[test]
+fn tag_has_the_vacant_seats_and_the_creator() {
+    let mut seats = change(&founded([3, 1, 2]), &[2, 3], 3);
+    seats.creation = Creation {
+        creator: Some(id(1)),
+        is_forced: true,
+        may_have_data: true,
+    };
+    let list = list(1, &[2, 3]);
+    let gone = id(1);
+
+    let tag = encode_seats(&seats, &list);
+
+    let expected = format!("3;3;0;0;{gone};fd;1/1/10.0.0.3,{gone}/2/10.0.0.1,0/3/10.0.0.2");
+    assert_eq!(tag, expected);
+    assert_eq!(decode_seats(&tag, &list), Some(seats));
+}
+
+#[test]
+fn seats_that_do_not_match_their_list_are_invalid() {
+    let list = list(1, &[1, 2]);
+    let is_valid = |tag| decode_seats(tag, &list).is_some_and(|seats| seats.describes(&list));
+
+    assert!(is_valid("2;2;0;0;;;0/1/,1/2/"));
+    assert!(!is_valid("2;2;0;0;;;0/1/"), "a voter has no entry");
+    assert!(!is_valid("2;3;0;0;;;0/1/,1/2/,1/3/"), "a voter has two");
+    assert!(!is_valid("3;2;0;0;;;0/1/,1/2/"), "a seat has no entry");
+    assert!(!is_valid("2;2;0;0;;;0/1/,7/2/"), "no such voter");
+}
+
+fn id(host: u8) -> NodeId {
+    [host; 16].try_into().unwrap()
+}
+
+fn ip(host: u8) -> IpAddr {
+    [10, 0, 0, host].into()
+}
+
+fn list(index: u64, voters: &[u8]) -> VoterList {
+    let voters = voters.iter().copied().map(id).collect();
+    VoterList { index, voters }
+}
+
+fn hosts(target_size: usize) -> Hosts<'static> {
+    Hosts {
+        target_size,
+        ip_of: &|agent| Some(ip(agent.as_bytes()[0])),
+        current_agent_of: &|agent| agent,
+    }
+}
+
+fn founded(founders: [u8; 3]) -> Seats {
+    Seats::initial(founders.into_iter().map(|host| (id(host), ip(host))))
+}
+
+#[track_caller]
+fn change(seats: &Seats, voters: &[u8], target_size: usize) -> Seats {
+    let list = list(seats.index + 1, voters);
+    let next = seats.follow(&list, &hosts(target_size));
+
+    assert!(next.describes(&list));
+    next
+}
+
+/// Returns the holder of each seat, or `None` if it is vacant.
+fn holders(seats: &Seats) -> Vec<Option<u8>> {
+    let holder = |(_, seat): (u32, &Seat)| (!seat.is_vacant).then(|| seat.holder.as_bytes()[0]);
+    seats.numbered().map(holder).collect()
+}
+
+fn ordinals(seats: &Seats) -> Vec<u32> {
+    seats.numbered().map(|(_, seat)| seat.ordinal).collect()
+}

@@ -1,0 +1,30 @@
+//! Defines the succession's view of the rest of the machine.
+
+use crate::{
+    bootstrap::{Bootstrap, Cluster},
+    discovery::Discovery,
+    gossip::Gossip,
+    membership::Membership,
+    node::NodeId,
+};
+
+/// What a node knows beside the succession's own state.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct SuccessionView<'a> {
+    /// The cluster according to bootstrap.
+    pub(crate) cluster: &'a Cluster,
+    pub(crate) bootstrap: &'a Bootstrap,
+    pub(crate) gossip: &'a Gossip,
+    pub(crate) membership: &'a Membership,
+    pub(crate) discovery: &'a Discovery,
+    /// True if gossip is encrypted, so that every member is trusted.
+    pub(crate) has_key: bool,
+    /// The voter whose server's data this node has, because that one's agent has lost its state.
+    pub(crate) predecessor: Option<NodeId>,
+    /// True if a server has listed the voters, or if the local one has a driver, which will.
+    pub(crate) is_listed_by_server: bool,
+    /// False if a server has listed the voters, or if this node's identity or state is in doubt.
+    pub(crate) may_change: bool,
+    /// True if a server has ever reported data of the cluster.
+    pub(crate) has_had_server: bool,
+}

@@ -1,0 +1,59 @@
+//! Carries the requests about this host's seat to the event loop.
+
+use chronik_core::{
+    bootstrap::DataLoss,
+    succession::{Asker, CreatorRefused, NoPeers, Peers},
+};
+use tokio::sync::{mpsc, oneshot};
+
+use super::error::{HandleError, Stopped};
+
+type Reply<T, R> = oneshot::Sender<Result<T, HandleError<R>>>;
+
+#[derive(Debug)]
+pub(crate) enum PeersRequest {
+    Ask {
+        asker: Asker,
+        reply: Reply<Peers, NoPeers>,
+    },
+    /// An operator's command to make this host the creator of the cluster.
+    OrderCreation {
+        loss: DataLoss,
+        reply: Reply<(), CreatorRefused>,
+    },
+}
+
+/// The API's end of the channel. It is unconnected in a handle that an embedder has created.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct PeersLink(Option<mpsc::Sender<PeersRequest>>);
+
+impl PeersLink {
+    pub(crate) fn new(requests: mpsc::Sender<PeersRequest>) -> Self {
+        Self(Some(requests))
+    }
+
+    /// Returns this host's seat and peers, once anything that the answer depends on is on disk.
+    pub(crate) async fn ask(&self, asker: Asker) -> Result<Peers, HandleError<NoPeers>> {
+        self.send(|reply| PeersRequest::Ask { asker, reply }).await
+    }
+
+    /// Returns once this agent has accepted the command. The other voters have yet to agree.
+    pub(crate) async fn order_creation(
+        &self,
+        loss: DataLoss,
+    ) -> Result<(), HandleError<CreatorRefused>> {
+        self.send(|reply| PeersRequest::OrderCreation { loss, reply })
+            .await
+    }
+
+    async fn send<T, R>(
+        &self,
+        request: impl FnOnce(Reply<T, R>) -> PeersRequest,
+    ) -> Result<T, HandleError<R>> {
+        let requests = self.0.as_ref().ok_or(Stopped)?;
+        let (reply, answer) = oneshot::channel();
+
+        requests.send(request(reply)).await.map_err(|_| Stopped)?;
+        answer.await.map_err(|_| Stopped)?
+    }
+}
