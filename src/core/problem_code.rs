@@ -63,7 +63,7 @@ codes! {
     CrashLoop = "crash_loop", "A server exits after each start",
         "Read the server's log";
     CreatorMissing = "creator_missing", "No server has reported data, and the agents cannot tell whether a host may create the cluster",
-        "Let a server that has data [report it](../how-to/integrate.md), or run `bootstrap create` if none has";
+        "Let a server that has data [report it](../how-to/own-server.md#if-no-host-creates-the-cluster), or run `bootstrap create` if none has";
     DataDiffers = "data_differs", "The members of an etcd cluster hold different data, or a change waits because they do",
         "Keep all data, and see [Voters with different data](../how-to/runbook.md#voters-with-different-data)";
     DataDiverged = "data_diverged", "A server's data may have writes that the recovered cluster lacks, so it is not moved aside",

@@ -1,7 +1,10 @@
-"""The README and then the trial of etcd, from top to bottom on the same three hosts."""
+"""The README and then the trial of etcd, from top to bottom on the same three hosts, and the page on its recipe."""
 
+import json
 import re
 import signal
+from concurrent.futures import ThreadPoolExecutor
+from operator import itemgetter
 
 import pytest
 from aws_double import etcd_group
@@ -51,21 +54,38 @@ def check_demo(host, shown):
     eventually(check)
 
 
-def check_polling(group, command, loop, answer):
-    """Runs the loop without an agent, with too few agents, on the founders and on a later host."""
+def check_answer(text, shown):
+    """Compares an answer of /v1/peers with the documented one, and returns it. The order of the hosts is random."""
+    answer, shown = json.loads(text), json.loads(shown)
+    assert answer.keys() == shown.keys()
+    for fields in (["seat", "ordinal"], ["name", "host", "status"]):
+        assert sorted(map(itemgetter(*fields), answer["peers"])) == sorted(map(itemgetter(*fields), shown["peers"]))
+    return answer
+
+
+def check_recipe(group, command, ask, shown, report):
+    """Asks without an agent, with too few agents, on the holders of the seats and on a later host."""
     first, *others = founders = group.cluster.hosts
-    assert first.run(loop, timeout=2).returncode == TIMED_OUT
+    assert first.run(ask, timeout=2).returncode == TIMED_OUT
     start([first], command, "agent")
     first.wait_for_decision("wait")
-    assert first.run(loop, timeout=2).returncode == TIMED_OUT
+    assert first.run(ask, timeout=2).returncode == TIMED_OUT
 
     start(others, command, "agent")
+    answers = [check_answer(host.check(ask), shown) for host in founders]
+    assert [answer["create"] for answer in answers] == [True, False, False]
+    for host, answer in zip(founders, answers, strict=True):
+        assert answer["peers"] == answers[0]["peers"]
+        assert answer["peers"][answer["seat"] - 1]["name"] == host.name
+
     for host in founders:
-        assert host.check(loop) == answer
+        host.check(report)
+        assert not json.loads(host.check(ask))["create"]
 
     later = group.launch()
     start([later], command, "agent")
-    assert later.check(loop) == answer.replace("bootstrap", "join")
+    later.wait_for_decision("join")
+    assert later.run(ask, timeout=2).returncode == TIMED_OUT
     group.terminate(later)
 
     interrupt(founders)
@@ -84,7 +104,7 @@ def code_blocks(page, count, start=""):
 
 @pytest.mark.smoke
 def test_readme_in_order(new_cluster):
-    run_and_test, demo, discover, members, expect, loop, answer, sidecar = code_blocks("README.md", 8)
+    run_and_test, demo, discover, members, expect, ask, answer, report, sidecar = code_blocks("README.md", 9)
     create_key, run_etcd, use_etcd, clean_up = code_blocks("docs/tutorial.md", 4, start="## Try it on three hosts")
     commands = [line.split("#")[0].strip() for line in run_and_test.splitlines()]
     assert commands == ["cargo run --no-default-features -- demo", "tests/run"], "only builds are left unrun"
@@ -103,7 +123,7 @@ def test_readme_in_order(new_cluster):
         interrupt(hosts)
 
         assert expect == discover.replace("\n", " --bootstrap-expect 3\n")
-        check_polling(group, expect, loop, answer)
+        check_recipe(group, expect, ask, answer, report)
 
         first.check(f"set -e\n{create_key}")
         for host in others:
@@ -115,3 +135,32 @@ def test_readme_in_order(new_cluster):
 
         for host in hosts:
             assert host.check(f"set -e\n{clean_up}find /var/lib /etc/chronik-agent ~ -type f") == ""
+
+
+def test_own_server_page(new_cluster):
+    *recipe, run_exec, list_peers, create = code_blocks("docs/how-to/own-server.md", 6)
+    expect, *readme_recipe, _ = code_blocks("README.md", 5, start="## Start your own server")
+    assert recipe == readme_recipe, "test_readme_in_order runs these blocks"
+    ask, _, _ = recipe
+
+    with etcd_group(new_cluster) as group:
+        hosts = [group.launch() for _ in range(3)]
+        for host in hosts:
+            host.check("rm -r /etc/chronik-agent && mkdir /var/lib/my-server")
+            host.write("/var/lib/bin/my-server", '#!/bin/sh\ntouch /var/lib/my-server/data\necho "$@"\n', 0o755)
+        start(hosts, expect, "agent")
+
+        command, shown = list_peers.removeprefix("$ ").splitlines()
+        (listed,) = {host.check(command).strip() for host in hosts}
+        assert sorted(listed.split(",")) == sorted(shown.split(","))
+
+        with ThreadPoolExecutor() as pool:
+            lines = pool.map(lambda host: host.check(f"PATH=$PATH:/var/lib/bin\n{run_exec}"), hosts)
+        ids, creates, peers = zip(*(itemgetter(1, 2, 4)(line.split()) for line in lines), strict=True)
+        assert sorted(ids) == ["1", "2", "3"]
+        assert sorted(creates) == ["--create=false", "--create=false", "--create=true"]
+        assert set(peers) == {listed.replace(":9000", "")}
+
+        assert "--i-will-lose-data" in hosts[0].run(f"{create.strip()} --yes").text
+        hosts[0].check(f"rm /var/lib/my-server/data && {create.strip()} --yes --i-will-lose-data")
+        assert json.loads(hosts[0].check(ask))["create"]

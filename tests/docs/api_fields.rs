@@ -11,11 +11,11 @@ type Rows = BTreeMap<String, BTreeSet<String>>;
 
 /// Each parameter and field in the OpenAPI document has a table row, which names its values and says if it can be null.
 #[test]
-fn api_page_describes_every_field_and_parameter_of_members_and_quorum() {
+fn api_page_describes_every_field_and_parameter_of_members_quorum_and_peers() {
     let api = AgentProcess::start(&[]).get("/openapi.json").json();
     let page = include_str!("../../docs/reference/api.md");
 
-    for route in ["/v1/members", "/v1/quorum"] {
+    for route in ["/v1/members", "/v1/quorum", "/v1/peers"] {
         // Maps each name to the terms that its row needs: its enum values, and "Null" if it is nullable.
         let expected = values_and_nullability_by_field(&api, route);
         let section = page

@@ -25,8 +25,9 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const PAGE: &str = include_str!("../../docs/reference/api.md");
 
 /// The sections of the page whose samples the tests below send.
-const SECTIONS: [&str; 8] = [
+const SECTIONS: [&str; 9] = [
     "Members and quorum",
+    "Peers",
     "This agent",
     "Bootstrap",
     "The cluster",
@@ -37,7 +38,15 @@ const SECTIONS: [&str; 8] = [
 ];
 
 /// The fields whose values must also be as in the sample.
-const EXACT_FIELDS: [&str; 6] = ["decision", "done", "event", "flag", "has_quorum", "status"];
+const EXACT_FIELDS: [&str; 7] = [
+    "create",
+    "decision",
+    "done",
+    "event",
+    "flag",
+    "has_quorum",
+    "status",
+];
 
 /// A unit test of the router ensures that `api.md` lists every route.
 #[test]
@@ -81,6 +90,17 @@ fn cluster_samples_match_three_agents() {
     let first = start_host("host-1", &addrs[0], "zone=a");
     let _second = start_host("host-2", &addrs[1], "zone=b");
     let _third = start_host("host-3", &addrs[2], "zone=c");
+
+    samples.send_and_compare_remaining(&first);
+}
+
+/// The host that asks first becomes the creator, so an operator may also name it.
+#[test]
+fn peer_samples_match_the_creator() {
+    let mut samples = Samples::read(&["Peers"]);
+    let [first, _second, _third] = start_trio(&[]);
+
+    samples.send_and_compare("GET /v1/peers", &first);
 
     samples.send_and_compare_remaining(&first);
 }
