@@ -128,6 +128,9 @@ HOOK_VERSIONS = {
     # Debian 11 is the last release with Consul.
     "consul": [Version("current", "bullseye", ("consul",))],
     "dqlite": [Version("current", "bookworm", ("libdqlite0", "libraft2", "libuv1"))],
+    "galera": [Version("current", "system")],
+    "minio": [Version("current", "conda-forge", ("minio-server=2025.01", "minio-client=2025.08"))],
+    "vault": [Version("current", "conda-forge", ("vault=2.0",))],
 }
 
 # A real S3-compatible server, for `--backup`.

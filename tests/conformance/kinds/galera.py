@@ -1,0 +1,56 @@
+"""MariaDB Galera through the script in examples/galera, with PyMySQL as the client."""
+
+import pymysql
+from kinds.example import Example
+
+# The hosts' disks are in memory.
+SMALL = "[mariadbd]\ninnodb_log_file_size = 8M\ninnodb_buffer_pool_size = 16M\nskip_name_resolve\n"
+
+
+class Server(Example):
+    data_dir = "/var/lib/galera"
+    errors = (AssertionError, OSError, pymysql.Error)
+
+    def provision(self, host):
+        host.write("/etc/mysql/conf.d/small.cnf", SMALL)
+        host.env["GALERA_OPTIONS"] = "gcache.size=8M"
+
+    def connect(self, host):
+        timeouts = {"connect_timeout": 2, "read_timeout": 10, "write_timeout": 10}
+        return pymysql.connect(
+            host=host.ip, user="tester", password=self.secret, autocommit=True, ssl_disabled=True, **timeouts
+        )
+
+    def query(self, host, statement):
+        with self.connection(host) as connection, connection.cursor() as cursor:
+            cursor.execute(statement)
+            return cursor.fetchall()
+
+    def status(self, host):
+        return dict(self.query(host, "SHOW STATUS LIKE 'wsrep%'"))
+
+    def initialize(self):
+        statements = (
+            "CREATE DATABASE IF NOT EXISTS test; CREATE TABLE IF NOT EXISTS test.numbers (number INT PRIMARY KEY); "
+            f"GRANT ALL ON test.* TO tester IDENTIFIED BY '{self.secret}'"
+        )
+        self.cluster.hosts[0].check(f'mariadb -e "{statements}"')
+
+    def write(self, host, number):
+        self.query(host, f"INSERT INTO test.numbers VALUES ({number})")
+
+    def read(self, host):
+        return {number for (number,) in self.query(host, "SELECT number FROM test.numbers")}
+
+    def identity(self, host):
+        return self.status(host)["wsrep_cluster_state_uuid"]
+
+    def check_members(self, hosts, written):
+        # Two primary components would share the cluster's UUID, but not their members.
+        for host in hosts:
+            status = self.status(host)
+            assert status["wsrep_cluster_status"] == "Primary", host
+            assert status["wsrep_local_state_comment"] == "Synced", host
+            members = {address.split(":")[0] for address in status["wsrep_incoming_addresses"].split(",")}
+            assert members == {it.ip for it in hosts}, host
+            assert written <= self.read(host), host

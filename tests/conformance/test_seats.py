@@ -1,0 +1,322 @@
+"""Vault, MinIO and Galera follow `/v1/peers` on EC2 through the loss of every host, with one flag and no operator."""
+
+import signal
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+
+import pytest
+from aws_double import SPEC, Group, require_aws, serve_aws
+from hosts import AGENT, consistently, eventually
+from test_upgrade import released_agent
+
+SERVERS = ["galera", "minio", "vault"]
+# How a user of 0.7.0 or 0.8.0 starts MinIO.
+MINIO_FROM_VOTERS = r"""
+until voters=$(curl -fsS localhost:7947/v1/bootstrap | jq -r '.voters[]?.addr' | cut -d: -f1 | grep .); do sleep 1; done
+mkdir -p /var/lib/minio/drive
+exec minio server $(printf 'http://%s:9000/var/lib/minio/drive ' $voters)
+"""
+
+
+class Deployment:
+    """The hosts of one example, and a client that writes from the first start to the end of the test."""
+
+    def __init__(self, group):
+        self.group, self.cluster, self.kind = group, group.cluster, group.cluster.kind
+        # The hosts in seat order, including one that is gone and has no successor.
+        self.seats = []
+        self.ordinals = {}
+        self.agent_flags = ""
+        self.writer = self.identity = None
+
+    def launch(self):
+        """Adds a host with the commands of the example's README. Nothing is started."""
+        agent, server = self.kind.commands().splitlines()
+        assert agent == f'chronik-agent --retry-join "{SPEC}" --bootstrap-expect 3'
+
+        host = self.group.launch()
+        host.check("rm -r /etc/chronik-agent")
+        host.commands = {"agent": agent + self.agent_flags, "server": server}
+        return host
+
+    def form(self):
+        """Starts three hosts out of order: a server before its agent, and one host late. Returns the first to ask."""
+        first, second, third = (self.launch() for _ in range(3))
+        third.start("server")
+        second.start("agent")
+        third.start("agent")
+        eventually(lambda: len(third.api("/v1/members")["members"]) == 2)
+        assert not has_seat(third)
+
+        first.start("agent")
+        eventually(lambda: third.path(self.kind.data_dir).exists() and any(third.path(self.kind.data_dir).iterdir()))
+        first.start()
+        second.start()
+
+        self.read_seats()
+        self.connect()
+        self.settle()
+        return third
+
+    def read_seats(self):
+        hosts = {host.name: host for host in self.cluster.hosts}
+        answer = eventually(lambda: peers(self.cluster.hosts[0]))
+        self.seats = [hosts[peer["name"]] for peer in answer["peers"]]
+
+    def connect(self):
+        eventually(self.kind.initialize, errors=self.kind.errors)
+        self.writer = self.cluster.start_writer()
+
+    def settle(self):
+        """Waits until the agents agree on the seats, and their holders form the first cluster and take writes."""
+        eventually(self.check_seats)
+        self.wait_for_servers()
+
+    def check_seats(self):
+        expected = [
+            (seat, host.name, host.ip, "alive" if host.alive else "gone") for seat, host in enumerate(self.seats, 1)
+        ]
+        for host in self.holders():
+            answer = peers(host)
+            assert [(it["seat"], it["name"], it["host"], it["status"]) for it in answer["peers"]] == expected, host
+            assert answer["seat"] == self.seats.index(host) + 1
+            assert not answer["create"] or self.cluster.name == "minio", "a host may create a second cluster"
+            health = "healthy" if self.holders() == self.seats else "degraded"
+            assert host.health() == health, host.run("chronik-agent status").text
+            for peer in answer["peers"]:
+                assert self.ordinals.setdefault(peer["ordinal"], peer["name"]) == peer["name"], "an ordinal was reused"
+
+    def wait_for_servers(self):
+        def check():
+            self.kind.check_members(self.holders(), set(self.writer.acknowledged))
+            return {self.kind.identity(host) for host in self.holders()}
+
+        identities = eventually(check, errors=self.kind.errors)
+        self.identity = self.identity or min(identities)
+        assert identities == {self.identity}
+        self.writer.wait_for_progress()
+
+    def holders(self):
+        return [host for host in self.seats if host.alive]
+
+    def terminate(self, host, number=signal.SIGKILL):
+        host.stop(number=number)
+        self.group.terminate(host)
+
+    def hand_over(self, old, new):
+        self.seats[self.seats.index(old)] = new
+
+    def restart(self, number=signal.SIGTERM):
+        """Stops all hosts at the same time, and starts them again."""
+        hosts = self.cluster.hosts
+        with ThreadPoolExecutor(len(hosts)) as pool:
+            list(pool.map(lambda host: host.stop(number=number), hosts))
+        for host in reversed(hosts):
+            host.start()
+
+
+@pytest.fixture
+def deploy(new_cluster):
+    """Returns a function that creates an empty deployment of a server."""
+    with ExitStack() as cleanup:
+
+        def create(server):
+            cluster = new_cluster(server)
+            return Deployment(Group(cleanup.enter_context(serve_aws()), cluster))
+
+        yield create
+
+
+def peers(host):
+    return host.api("/v1/peers?look=true")
+
+
+def has_seat(host):
+    reply = host.check("curl -sS -m 20 -o /dev/null -w '%{http_code}' 'localhost:7947/v1/peers?look=true'")
+    assert reply in ("200", "503"), reply
+    return reply == "200"
+
+
+def is_serving(kind, host):
+    try:
+        kind.identity(host)
+    except kind.errors:
+        return False
+    return True
+
+
+# The gate has Galera, which does not need micromamba.
+@pytest.mark.parametrize("server", [pytest.param("galera", marks=pytest.mark.smoke), "minio", "vault"])
+def test_survivors_restart_without_the_creator(deploy, record_property, server):
+    deployment = deploy(server)
+    creator = deployment.form()
+
+    deployment.terminate(creator)
+    deployment.settle()
+
+    deployment.restart()
+    deployment.settle()
+
+    deployment.hand_over(creator, deployment.launch().start())
+    deployment.settle()
+    record_property("writes", deployment.writer.verify())
+
+
+@pytest.mark.parametrize("server", SERVERS)
+def test_lost_disk_and_power_cut_make_no_second_cluster(deploy, record_property, server):
+    deployment = deploy(server)
+    creator = deployment.form()
+
+    creator.lose_disk()
+    deployment.settle()
+
+    deployment.restart(signal.SIGKILL)
+    deployment.settle()
+
+    # This time the creator's server returns first, so that no other can tell it about the cluster.
+    for host in deployment.seats:
+        host.kill()
+    creator.lose_disk()
+    for host in deployment.seats:
+        host.start("agent")
+    eventually(deployment.check_seats)
+    consistently(lambda: not is_serving(deployment.kind, creator), 10)
+
+    for host in deployment.seats:
+        host.start()
+    deployment.settle()
+    record_property("writes", deployment.writer.verify())
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("server", SERVERS)
+def test_refresh_launching_first_and_then_terminating_first(deploy, record_property, server):
+    deployment = deploy(server)
+    deployment.form()
+
+    for old in list(deployment.seats):
+        new = deployment.launch().start()
+        new.wait_for_decision("join")
+        consistently(lambda new=new: not has_seat(new), 3)
+        deployment.terminate(old, signal.SIGTERM)
+        deployment.hand_over(old, new)
+        deployment.settle()
+
+    for old in deployment.seats[::-1]:
+        deployment.terminate(old)
+        deployment.hand_over(old, deployment.launch().start())
+        deployment.settle()
+
+    deployment.restart()
+    deployment.settle()
+    record_property("writes", deployment.writer.verify())
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("server", SERVERS)
+def test_replaced_host_returns_to_another_seat(deploy, record_property, server):
+    deployment = deploy(server)
+    # Without this flag, a stopped host keeps its seat for ten minutes.
+    deployment.agent_flags = " --replace-voters"
+    deployment.form()
+    stopped, terminated, _ = deployment.seats
+
+    stopped.kill()
+    deployment.hand_over(stopped, deployment.launch().start())
+    deployment.settle()
+
+    stopped.start()
+    eventually(stopped.decision)
+    consistently(lambda: not has_seat(stopped) and not is_serving(deployment.kind, stopped), 5)
+
+    deployment.terminate(terminated)
+    deployment.hand_over(terminated, stopped)
+    deployment.settle()
+    record_property("writes", deployment.writer.verify())
+
+
+@pytest.mark.nightly
+def test_galera_restarts_only_from_the_newest_data(deploy, record_property):
+    deployment = deploy("galera")
+    deployment.form()
+    first, second, last = deployment.seats
+
+    for host in (first, second):
+        host.stop()
+        deployment.writer.wait_for_progress()
+    last.stop()
+    first.start()
+    second.start()
+    consistently(lambda: not any(is_serving(deployment.kind, host) for host in (first, second)), 20)
+    last.start()
+    deployment.settle()
+
+    # One of two servers is not a majority, so the crash of the other ends the primary component.
+    deployment.terminate(last)
+    deployment.settle()
+    first.kill("server")
+    first.start()
+    deployment.settle()
+    record_property("writes", deployment.writer.verify())
+
+
+def test_refresh_before_the_first_start(deploy, record_property):
+    deployment = deploy("galera")
+    for _ in range(3):
+        deployment.launch().start("agent")
+    deployment.read_seats()
+
+    # The first successor creates the cluster while the other seats have no server.
+    for old in list(deployment.seats):
+        new = deployment.launch().start()
+        new.wait_for_decision("join")
+        deployment.terminate(old, signal.SIGTERM)
+        deployment.hand_over(old, new)
+        eventually(deployment.check_seats)
+
+    deployment.connect()
+    deployment.settle()
+    record_property("writes", deployment.writer.verify())
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("release", ["8a3e3007", "6406d0aa"])
+def test_minio_from_released_voters_restarts_after_upgrade_and_replacement(deploy, record_property, release):
+    released = released_agent(release)
+    require_aws(released)
+    deployment = deploy("minio")
+
+    def launch(agent):
+        host = deployment.launch()
+        host.install_agent(agent)
+        host.commands["server"] = MINIO_FROM_VOTERS
+        return host.start()
+
+    hosts = {host.name: host for host in (launch(released) for _ in range(3))}
+    deployment.connect()
+    deployment.seats = [hosts[voter["name"]] for voter in hosts["host-1"].decision()["voters"]]
+    deployment.wait_for_servers()
+
+    for host in deployment.seats:
+        host.stop("agent")
+        host.install_agent(AGENT)
+        eventually(host.start().decision)
+    deployment.settle()
+
+    # An order by age or by address would move both survivors.
+    old = deployment.seats[0]
+    deployment.terminate(old)
+    deployment.hand_over(old, launch(AGENT))
+    eventually(deployment.check_seats)
+    deployment.restart()
+    deployment.writer.wait_for_progress()
+    written = set(deployment.writer.acknowledged)
+    eventually(
+        lambda: all(written <= deployment.kind.read(it) for it in deployment.seats), errors=deployment.kind.errors
+    )
+
+    for host in deployment.seats:
+        _, host.commands["server"] = deployment.kind.commands().splitlines()
+    deployment.restart()
+    deployment.settle()
+    record_property("writes", deployment.writer.verify())
