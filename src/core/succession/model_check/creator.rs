@@ -34,14 +34,13 @@ enum Mutant {
     ForgetsReplacedVoter,
 }
 
-/// How far a server has come in the recipe.
+/// How far a server has come in creating a cluster. Any server that has been answered may also join one.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 enum Phase {
     #[default]
-    Stopped,
+    Idle,
     ToldToCreate,
     ReadyToCreate,
-    ToldToJoin,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -55,7 +54,6 @@ struct Host {
     is_terminated: bool,
     list: List,
     server: ServerUse,
-    has_reported_empty: bool,
     phase: Phase,
     /// The number of the cluster whose data is on the disk.
     data: Option<u8>,
@@ -78,8 +76,7 @@ impl World {
             is_terminated: false,
             list,
             server: ServerUse::Unused,
-            has_reported_empty: false,
-            phase: Phase::Stopped,
+            phase: Phase::Idle,
             data: None,
         };
         Self {
@@ -137,7 +134,8 @@ impl World {
             voters: voters.map(|host| (id(host), describe(host))).collect(),
             is_data_reported: own.server == ServerUse::Started,
             has_had_own_data: own.server == ServerUse::Started,
-            is_own_server_empty: own.has_reported_empty && own.server == ServerUse::Unused,
+            // These values never hold a server back, so they allow the most behaviours.
+            is_own_server_empty: false,
             awaits_ballot: true,
         }
     }
@@ -153,9 +151,8 @@ impl World {
 
         for host in self.existing() {
             successors.push(self.with(host, |it| it.list = self.chosen));
-            successors.push(self.with(host, |it| it.phase = Phase::Stopped));
             successors.push(self.with(host, |it| {
-                it.phase = Phase::Stopped;
+                it.phase = Phase::Idle;
                 it.data = None;
             }));
             successors.push(self.with(host, |it| {
@@ -164,7 +161,8 @@ impl World {
             }));
             successors.extend(self.follow_recipe(host, mutant));
         }
-        for voter in 0..SUCCESSOR {
+        // The hosts 1 and 2 are interchangeable too.
+        for voter in [0, 1] {
             successors.extend(self.replace(voter, mutant));
         }
         successors
@@ -174,13 +172,15 @@ impl World {
     fn follow_recipe(&self, host: usize, mutant: Option<Mutant>) -> Vec<Self> {
         let own = self.hosts[host];
         if own.data.is_some() {
-            return vec![self.with(host, |it| it.server = ServerUse::Started)];
+            // A report of that data could only prevent further creators.
+            return Vec::new();
         }
 
         match own.phase {
-            Phase::Stopped => {
+            Phase::Idle => {
                 let mut successors = self.ask(host, mutant);
                 successors.push(self.with(host, Host::report_empty));
+                successors.extend(self.join(host));
                 successors
             }
             Phase::ToldToCreate => vec![self.with(host, |it| {
@@ -191,14 +191,17 @@ impl World {
             })],
             Phase::ReadyToCreate => {
                 let mut next = self.with(host, |it| it.data = Some(self.clusters));
+                next.hosts[host].phase = Phase::Idle;
                 next.clusters += 1;
                 vec![next]
             }
-            Phase::ToldToJoin => {
-                let data = self.existing().filter_map(|peer| self.hosts[peer].data);
-                Vec::from_iter(data.map(|data| self.with(host, |it| it.data = Some(data))))
-            }
         }
+    }
+
+    fn join(&self, host: usize) -> Option<Self> {
+        let data = self.existing().find_map(|peer| self.hosts[peer].data)?;
+        let has_peers = self.hosts[host].server != ServerUse::Unused;
+        has_peers.then(|| self.with(host, |it| it.data = Some(data)))
     }
 
     fn ask(&self, host: usize, mutant: Option<Mutant>) -> Vec<Self> {
@@ -216,7 +219,7 @@ impl World {
         };
         match self.facts(host, mutant).verdict(Asker::Server) {
             Verdict::Create => vec![answer(Phase::ToldToCreate)],
-            Verdict::Join => vec![answer(Phase::ToldToJoin)],
+            Verdict::Join => vec![answer(Phase::Idle)],
             Verdict::Apply => Vec::from_iter(self.appoint(host, mutant)),
             Verdict::AwaitCreator(_) => Vec::new(),
         }
@@ -224,7 +227,9 @@ impl World {
 
     /// Runs the ballot that makes `host` the creator. It tells each voter the chosen list before that one answers.
     fn appoint(&self, host: usize, mutant: Option<Mutant>) -> Option<Self> {
-        if self.hosts[host].list != self.chosen {
+        // The hosts are interchangeable until there is a creator.
+        let is_symmetric = self.chosen.creation.creator.is_none() && host != 0;
+        if self.hosts[host].list != self.chosen || is_symmetric {
             return None;
         }
 
@@ -286,7 +291,6 @@ impl World {
 
 impl Host {
     fn report_empty(&mut self) {
-        self.has_reported_empty = true;
         if self.server == ServerUse::Answered {
             self.server = ServerUse::Unused;
         }

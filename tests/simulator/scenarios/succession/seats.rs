@@ -92,7 +92,7 @@ fn fourth_host_has_no_seat() {
 
 #[test]
 fn one_of_three_hosts_that_ask_together_creates_the_cluster() {
-    for seed in 0..seed_count::count(64) {
+    for seed in 0..seed_count::scaled(64) {
         let mut group = default_group(seed);
         group.cluster.world.network.loss = 0.05;
         for host in FOUNDERS {
