@@ -35,6 +35,7 @@ mod schedule;
 mod seats;
 mod view;
 mod voter_hosts;
+mod voter_list;
 
 use std::time::{Duration, Instant};
 
@@ -45,7 +46,7 @@ use serde::{Deserialize, Serialize};
 use self::{
     abandoned::{EndCheck, Rivalry},
     announcement::Readiness,
-    consensus::{Body, Consensus, DurableState, Message, Outgoing, Vote, VoterList, Voters},
+    consensus::{Body, Consensus, DurableState, Message, Outgoing, Vote},
     departures::Departures,
     inquiry::Inquiry,
     intent::CreatorOrder,
@@ -55,6 +56,7 @@ use self::{
     renewal::{Renewal, RenewalView},
     schedule::{BallotSchedule, Proposal},
     seats::Seats,
+    voter_list::{VoterList, Voters},
 };
 pub use self::{
     announcement::announced_voters,

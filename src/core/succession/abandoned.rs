@@ -10,9 +10,9 @@ use rand::{Rng as _, rngs::StdRng};
 
 use super::{
     announcement,
-    consensus::VoterList,
     inventory::{Inventory, InventoryRequest},
     voter_hosts::VoterHosts,
+    voter_list::VoterList,
 };
 use crate::{
     bootstrap::{ClusterId, InitialConfig},

@@ -2,8 +2,8 @@
 //! list's seats.
 
 use super::{
-    consensus::VoterList,
     seats::{Creation, Derivation, Seat, Seats},
+    voter_list::VoterList,
 };
 use crate::{
     bootstrap::ClusterId,

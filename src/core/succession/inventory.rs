@@ -6,9 +6,9 @@ use std::{
 };
 
 use super::{
-    consensus::Voters,
     notes::Obstacle,
     voter_hosts::{Host, VoterHosts},
+    voter_list::Voters,
 };
 use crate::{
     membership::{Member, Membership, ReservedTag},

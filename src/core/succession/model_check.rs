@@ -11,7 +11,10 @@ mod renewal;
 
 use std::collections::BTreeSet;
 
-use super::consensus::{Body, Consensus, DurableState, Message, VoterList, Voters};
+use super::{
+    consensus::{Body, Consensus, DurableState, Message},
+    voter_list::{VoterList, Voters},
+};
 use crate::{node::NodeId, state_search::StateSearch};
 
 const FOUNDERS: usize = 3;

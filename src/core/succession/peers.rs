@@ -3,7 +3,6 @@
 use std::{net::IpAddr, time::Instant};
 
 use super::{
-    consensus::{VoterList, Voters},
     creator::{Asker, CreatorFacts, Verdict, VoterFacts},
     departures::proof_of_departure,
     intent::CreatorIntent,
@@ -12,6 +11,7 @@ use super::{
     seats::{Creation, Hosts, Seat, Seats},
     view::SuccessionView,
     voter_hosts::VoterHosts,
+    voter_list::{VoterList, Voters},
 };
 use crate::{
     bootstrap::{Attestation, ClusterId, DataLoss, ServerUse},

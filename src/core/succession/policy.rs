@@ -7,9 +7,9 @@ use std::{
 
 use super::{
     announcement::Readiness,
-    consensus::{VoterList, Voters},
     notes::Notes,
     schedule::Proposal,
+    voter_list::{VoterList, Voters},
 };
 use crate::{
     bootstrap::Cluster,

@@ -14,10 +14,11 @@ use std::{
 use rand::{Rng as _, rngs::StdRng};
 
 use super::{
-    consensus::{Consensus, Outgoing, Voters},
+    consensus::{Consensus, Outgoing},
     inventory::{Inventory, InventoryRequest},
     notes::Obstacle,
     voter_hosts::VoterHosts,
+    voter_list::Voters,
 };
 use crate::membership::Membership;
 

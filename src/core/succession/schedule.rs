@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use rand::{RngExt as _, rngs::StdRng};
 
-use super::consensus::Voters;
+use super::voter_list::Voters;
 use crate::backoff::Backoff;
 
 /// Time allowed for a ballot, apart from its writes.

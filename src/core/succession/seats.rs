@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use minicbor::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-use super::consensus::{VoterList, Voters};
+use super::voter_list::{VoterList, Voters};
 use crate::node::NodeId;
 
 /// The seats of one list of voters.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use minicbor::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-use super::{consensus::Voters, notes::Notes};
+use super::{notes::Notes, voter_list::Voters};
 use crate::{
     membership::{Member, Membership, ReservedTag},
     node::NodeId,

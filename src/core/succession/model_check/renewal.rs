@@ -7,7 +7,10 @@
 use super::{deliver, has_quorum, id, node_of, run_ballot, voters};
 use crate::{
     state_search::StateSearch,
-    succession::consensus::{Consensus, DurableState, Message, Voters},
+    succession::{
+        consensus::{Consensus, DurableState, Message},
+        voter_list::Voters,
+    },
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
