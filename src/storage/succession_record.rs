@@ -111,8 +111,19 @@ mod tests {
 
     #[test]
     fn version_1_is_read_and_written_unchanged() {
-        let golden =
-            include_str!("../../tests/golden/state/auxiliary-files/succession-1/succession.json");
+        assert_read_and_written_unchanged(include_str!(
+            "../../tests/golden/state/auxiliary-files/succession-1/succession.json"
+        ));
+    }
+
+    #[test]
+    fn seats_are_read_and_written_unchanged() {
+        assert_read_and_written_unchanged(include_str!(
+            "../../tests/golden/state/auxiliary-files/succession-1-seats/succession.json"
+        ));
+    }
+
+    fn assert_read_and_written_unchanged(golden: &str) {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(SUCCESSION.path(dir.path()), golden).unwrap();
 

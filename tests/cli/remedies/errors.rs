@@ -41,6 +41,15 @@ fn coverage_table() -> Vec<(&'static str, MessageCoverage)> {
     let known_ids = || Test("suggested_command_lists_known_clusters_and_agents");
     let succeeded = || Test("test_voters_replace_by_hand");
     vec![
+        (
+            "the voters have not made this host the creator: see",
+            Informational,
+        ),
+        ("has not reported data yet: see", Informational),
+        (
+            "`chronik-agent bootstrap create` on one host",
+            Test("status_gives_the_command_when_the_creator_is_lost"),
+        ),
         ("the agents keep as many voters as", succeeded()),
         ("the cluster keeps its {} voters", succeeded()),
         ("Fix what `chronik-agent discovery` shows", Informational),
