@@ -49,7 +49,7 @@ pub use self::{
     s3_access::S3Access,
 };
 use crate::{
-    discover::{Cadence, Discover, Presence},
+    discover::{Cadence, Discover, InstanceState, Presence},
     lookup::{ListKind, Lookup, LookupError, to_public},
     registration::{Registration, Source},
     seeds::{DiscoverError, FailureKind, Seeds},
@@ -283,7 +283,7 @@ impl Provider {
     }
 
     /// Returns the state of each instance in `ids` that EC2 knows. ECS tasks are not looked up.
-    async fn instance_states(
+    async fn state_names(
         &self,
         ids: &[String],
     ) -> Result<BTreeMap<String, InstanceStateName>, AwsPollError> {
@@ -383,11 +383,9 @@ impl Discover for Provider {
 
     /// Only `terminated` means gone: EC2 also omits an instance that is very new, or in another account or region.
     async fn presence(&self, ids: &[String]) -> Result<BTreeMap<String, Presence>, DiscoverError> {
-        let states = into_discover_result(self.run(Box::pin(self.instance_states(ids))).await)?;
-
         let mut presences = BTreeMap::new();
-        for (id, state) in states {
-            let presence = if state == InstanceStateName::Terminated {
+        for (id, state) in self.instance_states(ids).await? {
+            let presence = if state == InstanceState::Terminated {
                 Presence::Gone
             } else {
                 Presence::Exists
@@ -397,13 +395,26 @@ impl Discover for Provider {
         Ok(presences)
     }
 
-    async fn running(&self, ids: &[String]) -> Result<Vec<String>, DiscoverError> {
-        let states = into_discover_result(self.run(Box::pin(self.instance_states(ids))).await)?;
-        Ok(ids
-            .iter()
-            .filter(|id| states.get(*id) == Some(&InstanceStateName::Running))
-            .cloned()
-            .collect())
+    async fn instance_states(
+        &self,
+        ids: &[String],
+    ) -> Result<BTreeMap<String, InstanceState>, DiscoverError> {
+        let names = into_discover_result(self.run(Box::pin(self.state_names(ids))).await)?;
+
+        let mut states = BTreeMap::new();
+        for (id, name) in names {
+            let state = if name == InstanceStateName::Running {
+                InstanceState::Running
+            } else if name == InstanceStateName::ShuttingDown {
+                InstanceState::ShuttingDown
+            } else if name == InstanceStateName::Terminated {
+                InstanceState::Terminated
+            } else {
+                InstanceState::Exists
+            };
+            states.insert(id, state);
+        }
+        Ok(states)
     }
 
     /// Returns references to each instance in `ids` and to its EBS volumes. The result is empty for ECS.

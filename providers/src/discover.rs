@@ -71,14 +71,24 @@ pub trait Discover: Send + Sync {
         Ok(BTreeMap::new())
     }
 
-    /// Returns those of `ids` that the cloud lists as running, whether or not they match the spec. An instance that is
-    /// unknown or cannot be read is omitted, so absence proves nothing.
+    /// Like [`Self::presence`], but with the states that only some clouds tell apart.
     ///
     /// # Errors
     /// As for [`Self::discover`].
     #[doc(hidden)]
-    async fn running(&self, _ids: &[String]) -> Result<Vec<String>, DiscoverError> {
-        Ok(Vec::new())
+    async fn instance_states(
+        &self,
+        ids: &[String],
+    ) -> Result<BTreeMap<String, InstanceState>, DiscoverError> {
+        let to_state = |presence| match presence {
+            Presence::Exists => InstanceState::Exists,
+            Presence::Gone if self.confirms_termination() => InstanceState::Terminated,
+            Presence::Gone => InstanceState::Absent,
+            Presence::Unknown => InstanceState::Unknown,
+        };
+
+        let found = self.presence(ids).await?.into_iter();
+        Ok(found.map(|(id, it)| (id, to_state(it))).collect())
     }
 
     /// Returns, by [`Instance::id`](crate::Instance::id), opaque references to everything that could outlive a live instance with its data.
@@ -127,6 +137,21 @@ pub enum Presence {
     Gone,
     /// The cloud has made no clear statement.
     Unknown,
+}
+
+/// What one provider says about an instance. If several are asked, the least of their answers counts.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum InstanceState {
+    Running,
+    /// It may be running, or may be started again.
+    Exists,
+    /// It is being terminated, which cannot be undone.
+    ShuttingDown,
+    Terminated,
+    Unknown,
+    /// It is not where this provider looks, and the platform keeps no record of what was deleted.
+    Absent,
 }
 
 /// A cloud's advance notice that it will terminate the local instance.

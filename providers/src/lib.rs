@@ -54,6 +54,8 @@ pub use async_trait::async_trait;
 
 #[cfg(feature = "aws")]
 pub use crate::aws::{Ec2Lifecycle, GroupInstance, GroupState, S3Access};
+#[doc(hidden)]
+pub use crate::discover::InstanceState;
 #[cfg(feature = "k8s")]
 pub use crate::k8s::StatefulSet;
 pub use crate::{

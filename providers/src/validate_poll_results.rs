@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use tokio::time::timeout;
 
 use crate::{
-    discover::{Cadence, Discover, Presence},
+    discover::{Cadence, Discover, InstanceState, Presence},
     lookup::{ListKind, Lookup, LookupError, to_public},
     sanitize::one_line,
     seeds::{DiscoverError, FailureKind, Seeds},
@@ -171,11 +171,11 @@ impl Discover for ValidatingProvider {
         self.limit(self.provider.presence(ids)).await
     }
 
-    async fn running(&self, ids: &[String]) -> Result<Vec<String>, DiscoverError> {
-        if ids.is_empty() {
-            return Ok(Vec::new());
-        }
-        self.limit(self.provider.running(ids)).await
+    async fn instance_states(
+        &self,
+        ids: &[String],
+    ) -> Result<BTreeMap<String, InstanceState>, DiscoverError> {
+        self.limit(self.provider.instance_states(ids)).await
     }
 
     async fn volumes(
@@ -549,8 +549,11 @@ mod tests {
             Ok([(ids[0].clone(), Presence::Gone)].into())
         }
 
-        async fn running(&self, ids: &[String]) -> Result<Vec<String>, DiscoverError> {
-            Ok(ids.to_vec())
+        async fn instance_states(
+            &self,
+            ids: &[String],
+        ) -> Result<BTreeMap<String, InstanceState>, DiscoverError> {
+            Ok([(ids[0].clone(), InstanceState::Running)].into())
         }
 
         async fn volumes(
@@ -584,7 +587,8 @@ mod tests {
         assert_eq!(checked.copied_tag_keys(), ["owner"]);
         assert_eq!(checked.copied_tags(&id).unwrap()["owner"], id);
         assert_eq!(checked.presence(&ids).await.unwrap()[&id], Presence::Gone);
-        assert_eq!(checked.running(&ids).await.unwrap(), ids);
+        let states = checked.instance_states(&ids).await.unwrap();
+        assert_eq!(states[&ids[0]], InstanceState::Running);
         assert_eq!(checked.volumes(&ids).await.unwrap()[&id], ["vol-1"]);
         assert_eq!(
             checked.remains(&id, &[]).await.unwrap().unwrap(),

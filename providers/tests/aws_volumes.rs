@@ -230,7 +230,9 @@ async fn lists_running_instances_whatever_their_tags() {
             .connect(7946)
             .unwrap();
 
-        let running = provider.running(&ids).await.unwrap();
+        let mut states = provider.instance_states(&ids).await.unwrap();
+        states.retain(|_, state| *state == chronik_providers::InstanceState::Running);
+        let running = Vec::from_iter(states.into_keys());
 
         assert_eq!(running, expected, "{state}");
     }

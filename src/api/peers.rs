@@ -1,4 +1,4 @@
-//! Defines the request and response bodies of `/v1/peers`.
+//! Defines the request and response bodies of `/v1/peers`, and of the routes that change the seats.
 
 use chronik_core::bootstrap::ClusterId;
 use schemars::JsonSchema;
@@ -55,4 +55,18 @@ pub(crate) struct CreatorRequest {
     /// True to go on although a server has reported data, or another live host is the creator.
     #[serde(default)]
     pub(crate) i_will_lose_data: bool,
+}
+
+/// The request body of `POST /v1/voters/renew`, an empty object.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct RenewRequest {}
+
+/// The response to `POST /v1/voters/renew`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct RenewResponse {
+    /// True if this request has started a new list; false if most voters were alive, so that nothing has changed.
+    pub(crate) renewed: bool,
+    /// The names of the voters, in the order of their seats.
+    pub(crate) voters: Vec<String>,
 }

@@ -764,6 +764,7 @@ impl Bootstrap {
             voters: list.voters.clone(),
             config_index: Some(list.index.value),
             has_creator: false,
+            is_restarted: false,
         })
     }
 

@@ -7,7 +7,8 @@
 //! one that is stopping is removed afterwards. `machine/voter_succession` puts the result into the published cluster,
 //! from which the quorum, the status and the expiry of members follow.
 //!
-//! - `departures` finds the voters that are permanently gone. `intent`, `policy` and `schedule` choose the ballots.
+//! - `evidence` says what shows that a member is gone, and what that permits. `departures` applies it to the voters.
+//!   `intent`, `policy` and `schedule` choose the ballots.
 //! - `seats` orders and numbers the voters, `creator` chooses the host that creates the server's cluster, and `peers`
 //!   applies both to one node's view.
 //! - `renewal` starts a new list without a live majority, from the inventories that `operator/cloud/inventory` takes.
@@ -21,6 +22,7 @@ mod announcement;
 mod consensus;
 mod creator;
 mod departures;
+mod evidence;
 mod inquiry;
 mod intent;
 mod inventory;
@@ -61,12 +63,14 @@ use self::{
 pub use self::{
     announcement::announced_voters,
     creator::Asker,
-    departures::{digest, has_quorum_after_retirements, is_retirement_known},
+    departures::{has_quorum_after_retirements, is_retirement_known},
+    evidence::{Consequence, Departure, digest},
     intent::{Participation, SuccessionRequest},
     inventory::{Inventory, InventoryRequest},
-    notes::{Departure, Obstacle},
+    notes::Obstacle,
     peers::{CreatorRefused, MissingCreator, NoPeers, Peer, PeerStatus, Peers},
     policy::{replaces_voters, seeks_vote, unlisted_hosts, waiting_hosts},
+    renewal::RenewalRefused,
     report::VoterListReport,
     voter_hosts::VoterHosts,
 };
@@ -232,7 +236,8 @@ impl Succession {
 
         // A ballot may have changed no more than the creator, or an address.
         let founders = cluster.founding.iter().flat_map(InitialConfig::ids);
-        if seats.occupied().map(|seat| seat.holder).eq(founders) {
+        let has_founders = seats.occupied().map(|seat| seat.holder).eq(founders);
+        if has_founders && !self.is_restarted() {
             return None;
         }
 
@@ -292,6 +297,50 @@ impl Succession {
             until: now + CREATOR_ORDER_TIMEOUT,
         });
         Ok(())
+    }
+
+    /// Starts a new list, on an operator's word that the voters which are down or `silent` are permanently gone. Returns
+    /// false if most voters are alive. Nothing is changed then, so that the command can be repeated on any host.
+    pub(crate) fn restart_list(
+        &mut self,
+        silent: &Voters,
+        view: &SuccessionView<'_>,
+        now: Instant,
+    ) -> Result<bool, RenewalRefused> {
+        if view.is_listed_by_server {
+            return Err(RenewalRefused::ListedByServer);
+        }
+        let list = self.consensus().ok_or(RenewalRefused::NoCluster)?.list();
+        let policy = self.policy(list, view);
+        if list.has_majority(|voter| policy.is_live(voter) && !silent.contains(voter)) {
+            return Ok(false);
+        }
+        if !self.may_vote(view) {
+            return Err(RenewalRefused::Untrusted);
+        }
+        if policy.is_still_joining(now) {
+            return Err(RenewalRefused::Starting);
+        }
+
+        let voters = policy.remaining_hosts(silent);
+        if voters.is_empty() {
+            return Err(RenewalRefused::NoHosts(policy.target_size));
+        }
+        let Some((_, consensus)) = &mut self.current else {
+            return Err(RenewalRefused::NoCluster);
+        };
+        let messages = consensus.restart(voters);
+
+        self.carry_seats_over(view);
+        self.on_new_list(view.membership);
+        self.hold(messages);
+        Ok(true)
+    }
+
+    /// Returns true if the list descends from one that was started after the loss of a majority.
+    pub(crate) fn is_restarted(&self) -> bool {
+        self.consensus()
+            .is_some_and(|consensus| consensus.list().is_restarted())
     }
 
     /// Returns the voter whose `current_agent` is this node, unless this node has a vote of its own.
@@ -565,7 +614,7 @@ impl Succession {
 
         let list = consensus.list().clone();
         if list.index != old_index {
-            self.carry_seats_over(&list, view);
+            self.carry_seats_over(view);
         }
         if list.voters != old_voters {
             tracing::warn!("most voters are terminated, so the remaining hosts start a new list");
@@ -729,13 +778,11 @@ impl Succession {
         }
     }
 
-    /// Gives seats to the `list` that this node has just closed or renewed. The hosts that have dropped out of it can no
-    /// longer say what their servers have done.
-    fn carry_seats_over(&mut self, list: &VoterList, view: &SuccessionView<'_>) {
-        if let Some(mut seats) = self.seating(view).map(|seating| seating.follow(list))
+    /// Gives seats to the list that this node has just closed or restarted.
+    fn carry_seats_over(&mut self, view: &SuccessionView<'_>) {
+        if let Some(seats) = self.seating(view).map(|seating| seating.after_loss())
             && let Some((_, consensus)) = &mut self.current
         {
-            seats.creation.may_have_data |= seats.creation.creator.is_some();
             consensus.set_seats(seats);
         }
     }

@@ -1,8 +1,8 @@
-//! Carries the requests about this host's seat to the event loop.
+//! Carries the requests about the seats to the event loop.
 
 use chronik_core::{
     bootstrap::DataLoss,
-    succession::{Asker, CreatorRefused, NoPeers, Peers},
+    succession::{Asker, CreatorRefused, NoPeers, Peers, RenewalRefused},
 };
 use tokio::sync::{mpsc, oneshot};
 
@@ -21,6 +21,8 @@ pub(crate) enum PeersRequest {
         loss: DataLoss,
         reply: Reply<(), CreatorRefused>,
     },
+    /// An operator's command to give the seats of a lost majority to the waiting hosts.
+    RenewVoters { reply: Reply<bool, RenewalRefused> },
 }
 
 /// The API's end of the channel. It is unconnected in a handle that an embedder has created.
@@ -44,6 +46,11 @@ impl PeersLink {
     ) -> Result<(), HandleError<CreatorRefused>> {
         self.send(|reply| PeersRequest::OrderCreation { loss, reply })
             .await
+    }
+
+    /// Returns true if this agent has started a new list of voters, and false if most voters are alive.
+    pub(crate) async fn renew_voters(&self) -> Result<bool, HandleError<RenewalRefused>> {
+        self.send(|reply| PeersRequest::RenewVoters { reply }).await
     }
 
     async fn send<T, R>(

@@ -267,6 +267,13 @@ fn voter_routes() -> Vec<Route> {
         .request_body::<api::voters::ChangeRequestBody>()
         .response_body::<api::voters::VoterChangeResponse>(),
         post(
+            "/v1/voters/renew",
+            "give the seats of a lost majority to the waiting hosts, if the agents keep the voters",
+            peers::renew_voters,
+        )
+        .request_body::<api::peers::RenewRequest>()
+        .response_body::<api::peers::RenewResponse>(),
+        post(
             "/v1/voters/recover",
             "recover from quorum loss by making the local server the only voter",
             backup::voters_recover::post,

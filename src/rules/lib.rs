@@ -18,6 +18,8 @@ pub mod planner;
 pub mod status;
 #[doc(hidden)]
 pub mod survivors;
+#[doc(hidden)]
+pub mod termination;
 
 // The core's test fixtures are shared by path, because a Cargo feature would compile the core twice.
 #[cfg(test)]

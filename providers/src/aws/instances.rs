@@ -50,7 +50,7 @@ struct Ec2InstanceListing {
     with_only_v6: usize,
     warnings: Vec<String>,
     coverage: Coverage,
-    /// When each running instance was last started, by its id.
+    /// When each running instance was first launched, by its id.
     launched: BTreeMap<String, SystemTime>,
 }
 
@@ -273,7 +273,7 @@ impl Ec2InstanceListing {
     fn add(&mut self, instance: &Instance, addr_type: AddrType) {
         self.instances += 1;
         if let Some((id, InstanceStateName::Running)) = id_and_state(instance)
-            && let Some(Ok(time)) = instance.launch_time.map(SystemTime::try_from)
+            && let Some(time) = first_launch(instance)
         {
             self.launched.insert(id, time);
         }
@@ -367,6 +367,18 @@ impl Ec2InstanceListing {
             ..Lookup::complete(seeds)
         }
     }
+}
+
+/// EC2's launch time is that of the last start. The primary network interface has been attached since the first.
+fn first_launch(instance: &Instance) -> Option<SystemTime> {
+    let interfaces = instance.network_interfaces().iter();
+    let attached = interfaces
+        .filter_map(|interface| interface.attachment())
+        .filter(|attachment| attachment.device_index() == Some(0))
+        .filter_map(|attachment| attachment.attach_time);
+
+    let times = attached.chain(instance.launch_time);
+    times.filter_map(|time| time.try_into().ok()).min()
 }
 
 /// Returns the id, state and availability zone of an instance.

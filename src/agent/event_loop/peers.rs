@@ -1,4 +1,4 @@
-//! Passes the requests about this host's seat to the state machine.
+//! Passes the requests about the seats to the state machine.
 
 use std::time::Instant;
 
@@ -22,6 +22,10 @@ pub(super) fn handle_request(
         },
         PeersRequest::OrderCreation { loss, reply } => {
             replies.reply_after_write(reply, machine.order_creation(loss, now));
+        }
+        PeersRequest::RenewVoters { reply } => {
+            let renewed = machine.renew_voters(now).map_err(HandleError::Refused);
+            replies.reply_after_iteration(reply, renewed);
         }
     }
 }

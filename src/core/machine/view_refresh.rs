@@ -22,7 +22,9 @@ use crate::{
     membership_rpc::AgentStatusReport,
     node::{Endpoints, NodeId, Role, Tags},
     quorum::Quorum,
-    succession::{Asker, CreatorRefused, Inventory, NoPeers, Peers, SuccessionMessage},
+    succession::{
+        Asker, CreatorRefused, Inventory, NoPeers, Peers, RenewalRefused, SuccessionMessage,
+    },
 };
 
 /// Maximum number of servers that an agent pings at once because it must be in direct contact with them to bootstrap.
@@ -379,6 +381,21 @@ impl Machine {
 
         self.bootstrap().forget_server_starts(cluster_id, now);
         Ok(())
+    }
+
+    /// Gives the seats of a lost majority to the waiting hosts, on an operator's word that it is permanently gone.
+    /// Returns false, and changes nothing, if most voters are alive.
+    ///
+    /// # Errors
+    /// Fails unless the agents keep the voters of a cluster, this agent can use its state, and some host can vote.
+    #[doc(hidden)]
+    pub fn renew_voters(&mut self, now: Instant) -> Result<bool, RenewalRefused> {
+        let silent = self.silent_members(self.gossip.is_stale(now), now);
+        let view = surroundings!(self).view(&self.voters.succession);
+        let view = view.ok_or(RenewalRefused::NoCluster)?;
+
+        self.refresh_tracker.mark_outdated();
+        self.voters.succession.restart_list(&silent, &view, now)
     }
 
     /// Handles the answer to [`Self::inventory_request`]. One to an earlier request is ignored.

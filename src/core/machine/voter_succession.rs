@@ -94,6 +94,7 @@ impl<'a> Surroundings<'a> {
             voters,
             config_index: None,
             has_creator: succession.has_creator(),
+            is_restarted: succession.is_restarted(),
         })
     }
 

@@ -41,7 +41,7 @@ pub const REASONS: &[Entry] = &[
     ("incompatible_peer", "A seed speaks an incompatible protocol, and may belong to a running cluster",
         "Upgrade the older agent, or remove an unrelated seed"),
     ("instance_unreachable", "An older instance is running, but drops this host's packets",
-        "Open the gossip port. If it belongs to no cluster, stop it or run `bootstrap vouch --gone ADDR`"),
+        "If it belongs to another deployment, use another tag; if to this one, open the gossip port. If it belongs to no cluster, stop it or run `bootstrap vouch --gone ADDR`"),
     ("join_only", "`--join-only` or `--cluster-id` is set, and the cluster has not been found",
         "Check the id, and that the members are reachable"),
     ("key_was_copied", "The state directory was copied after this node had voted",

@@ -252,10 +252,7 @@ impl Consensus {
         }
 
         let closed = VoterList {
-            index: list
-                .index
-                .checked_add(1)?
-                .checked_next_multiple_of(2 * INDEX_LEAP)?,
+            index: list.closing_index()?,
             voters: list.voters.clone(),
         };
         self.learn(&closed);
@@ -296,6 +293,16 @@ impl Consensus {
         let index = self.state.list.index.checked_add(INDEX_LEAP)?;
         self.learn(&VoterList { index, voters });
         Some(self.to_voters(&Body::Learn))
+    }
+
+    /// Closes and renews the list in one step, without a roll call. Hosts that do so independently reach the same index,
+    /// even if one has missed some changes.
+    pub(super) fn restart(&mut self, voters: Voters) -> Outgoing {
+        let closed = self.state.list.closing_index();
+        let index = closed.map_or(u64::MAX, |index| index.saturating_add(INDEX_LEAP));
+
+        self.learn(&VoterList { index, voters });
+        self.to_voters(&Body::Learn)
     }
 
     /// Handles a message, and returns the messages to send in response. Call [`Self::learn`] with its list first, if

@@ -9,19 +9,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use sha2::{Digest as _, Sha256};
-
 use super::{
-    notes::{Departure, Notes},
+    evidence::{Consequence, Departure},
+    notes::Notes,
     policy::Policy,
     voter_hosts::VoterHosts,
 };
-use crate::{
-    bootstrap::Cluster,
-    discovery::Discovery,
-    membership::{Membership, ReservedTag},
-    node::NodeId,
-};
+use crate::{bootstrap::Cluster, discovery::Discovery, membership::Membership, node::NodeId};
 
 /// One voter's evidence about the others.
 #[derive(Debug, Default)]
@@ -88,13 +82,6 @@ impl Departures {
     }
 }
 
-/// Shortens a text for a tag, such as an instance's name, which has over a hundred characters on Azure. Results are stored.
-pub fn digest(text: &str) -> String {
-    let mut prefix = [0; 8];
-    prefix.copy_from_slice(&Sha256::digest(text)[..8]);
-    format!("{:016x}", u64::from_be_bytes(prefix))
-}
-
 /// Returns true once every live voter knows that `leaver` is leaving permanently, or if it has no vote.
 pub fn is_retirement_known(leaver: NodeId, cluster: &Cluster, membership: &Membership) -> bool {
     let mut voters = membership
@@ -117,16 +104,6 @@ pub fn has_quorum_after_retirements(
     staying.count() > cluster.voters.len() / 2
 }
 
-/// Returns true if a live member has found that `instance` is terminated.
-pub(super) fn is_terminated(instance: &str, membership: &Membership) -> bool {
-    let wanted = digest(instance);
-    membership
-        .active()
-        .filter_map(|member| ReservedTag::Terminated.of(&member.tags))
-        .flat_map(|digests| digests.split(','))
-        .any(|confirmed| confirmed == wanted)
-}
-
 /// Returns the evidence that needs no waiting time.
 pub(super) fn proof_of_departure(
     voter: NodeId,
@@ -142,16 +119,17 @@ pub(super) fn proof_of_departure(
         return None;
     }
 
-    let instance = hosts.instance_of(&voter);
-    if instance.is_some_and(|instance| is_terminated(instance, membership)) {
-        return Some(Departure::Terminated);
-    }
-
     // The voters keep this evidence for each other, through their restarts and after the cloud has dropped the instance.
-    policy
+    let remembered = policy
         .live_voters()
         .filter_map(|other| Notes::of(other).gone.remove(&voter))
-        .find(|departure| *departure != Departure::Unlisted)
+        .filter(|departure| *departure != Departure::Unlisted);
+    let present = Departure::in_gossip(voter, hosts.host_of(&voter), membership);
+
+    let strongest = remembered.chain(present).min()?;
+    strongest
+        .permits(Consequence::MoveSeat)
+        .then_some(strongest)
 }
 
 /// Returns true if a seed at which no agent answers may be the host of `voter`.
@@ -161,15 +139,5 @@ fn may_be_listed(voter: NodeId, membership: &Membership, seeds: &BTreeSet<Socket
     match membership.members.get(&voter) {
         Some(member) => seeds.contains(&member.addr) && !answering.contains(&member.addr),
         None => !seeds.is_subset(&answering),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn digest_is_the_beginning_of_sha_256() {
-        assert_eq!(digest("abc"), "ba7816bf8f01cfea");
     }
 }

@@ -1,6 +1,9 @@
 //! Holds what the operator wants of this node, and derives the change that it proposes.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
 
 use super::{notes::Notes, policy::Policy, schedule::Proposal, seats::Creation};
 use crate::{
@@ -146,8 +149,21 @@ impl Intent {
 
 /// Returns the turn in which `me` asks for a vote: the best of the waiting `hosts` first, then its equals, then the rest.
 fn turn_among<'a>(me: NodeId, hosts: impl Iterator<Item = &'a Member>, policy: &Policy<'_>) -> u32 {
-    // A host without `--bootstrap-expect` may be a client. The end of one that is not listed yet is hard to prove.
-    let drawbacks = |host: &Member| (host.expect.is_none(), Notes::of(host).awaits_listing);
+    let members = policy.membership.members.values();
+    let vacated: BTreeSet<_> = members
+        .filter(|member| !member.status.is_active())
+        .map(|member| member.addr)
+        .collect();
+
+    // A host without `--bootstrap-expect` may be a client. A new agent at an earlier one's address may have that one's
+    // server. The end of a host that is not listed yet is hard to prove.
+    let drawbacks = |host: &Member| {
+        (
+            host.expect.is_none(),
+            !vacated.contains(&host.addr),
+            Notes::of(host).awaits_listing,
+        )
+    };
 
     let best = hosts
         .filter(|host| host.status == MemberStatus::Alive && !policy.list.voters.contains(&host.id))

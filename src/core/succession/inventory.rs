@@ -6,7 +6,9 @@ use std::{
 };
 
 use super::{
+    evidence::{Consequence, Departure},
     notes::Obstacle,
+    policy::seeks_vote,
     voter_hosts::{Host, VoterHosts},
     voter_list::Voters,
 };
@@ -37,7 +39,11 @@ pub struct Inventory {
 
 impl Inventory {
     /// Returns all agents that could be voters. Fails if there may be others, out of this node's sight.
-    pub(super) fn electorate(&self, membership: &Membership) -> Result<Voters, Obstacle> {
+    pub(super) fn electorate(
+        &self,
+        voters: &Voters,
+        membership: &Membership,
+    ) -> Result<Voters, Obstacle> {
         let mut electorate = Voters::new();
         let mut answering = BTreeSet::new();
 
@@ -49,10 +55,11 @@ impl Inventory {
             if member.role == Role::Observer && !member.founding.may_vote {
                 continue;
             }
-            if instance.is_none() {
+            if instance.is_some() {
+                electorate.insert(member.id);
+            } else if may_hold_vote(member, voters) {
                 return Err(Obstacle::UnlistedMember(member.id));
             }
-            electorate.insert(member.id);
         }
 
         match self.hosts.keys().find(|host| !answering.contains(host)) {
@@ -71,31 +78,30 @@ impl Inventory {
         let mut gone = Voters::new();
         for (voter, host) in hosts.iter() {
             let is_active = membership.active().any(|member| member.id == *voter);
-            if !is_active && self.is_vacated(host, scope, membership) {
+            let in_gossip = Departure::in_gossip(*voter, Some(host), membership);
+            let mut evidence = self
+                .departure_from(host, scope)
+                .into_iter()
+                .chain(in_gossip);
+
+            if !is_active && evidence.any(|departure| departure.permits(Consequence::StartList)) {
                 gone.insert(*voter);
             }
         }
         gone
     }
 
-    fn is_vacated(&self, host: &Host, scope: &str, membership: &Membership) -> bool {
+    fn departure_from(&self, host: &Host, scope: &str) -> Option<Departure> {
         if self.terminated.contains(&host.instance) {
-            return true;
+            return Some(Departure::Terminated);
         }
 
         // Kubernetes keeps no record of a deleted pod, and EC2 drops a terminated instance after an hour. Absence is
         // proof only for an agent that looks where the voter has found itself.
-        if host.scope.as_deref() != Some(scope) {
-            return false;
-        }
         let exists =
             self.hosts.contains_key(&host.instance) || self.existing.contains(&host.instance);
-
-        // A container that restarts without its state is a new node on the same host and port.
-        let has_new_agent = membership
-            .active()
-            .any(|member| Host::of(member).as_ref() == Some(host));
-        !exists || has_new_agent
+        let is_in_scope = host.scope.as_deref() == Some(scope);
+        (is_in_scope && !exists).then_some(Departure::Vanished)
     }
 
     /// Returns the listed instance whose gossip port `member` holds. Another agent on that host does not answer for it.
@@ -110,4 +116,12 @@ impl Inventory {
         let has_port = addrs.iter().any(|addr| addr.port() == member.addr.port());
         has_port.then_some(instance)
     }
+}
+
+/// Returns false for a client that has only the default role. It takes no vote by itself, and has never been given one.
+fn may_hold_vote(member: &Member, voters: &Voters) -> bool {
+    seeks_vote(member)
+        || member.founding.may_vote
+        || voters.contains(&member.id)
+        || ReservedTag::Succession.of(&member.tags).is_some()
 }

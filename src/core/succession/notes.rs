@@ -3,22 +3,22 @@
 
 use std::collections::BTreeMap;
 
+use super::evidence::Departure;
 use crate::{
     bootstrap::ServerUse,
     membership::{Member, ReservedTag},
     node::NodeId,
 };
 
-/// The evidence that a voter is permanently gone, the strongest first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Departure {
-    /// The cloud confirms that its instance is terminated.
-    Terminated,
-    /// It has run `leave --for-good`.
-    Retired,
-    /// It has been down, and listed by no provider, for the time of `--replace-failed`.
-    Unlisted,
-}
+/// The word for each kind of evidence. Release 0.8.0 knows only `terminated`, `retired` and `unlisted`.
+const DEPARTURE_WORDS: [(Departure, &str); 6] = [
+    (Departure::Terminated, "terminated"),
+    (Departure::NewAgent, "new_agent"),
+    (Departure::ShuttingDown, "shutting_down"),
+    (Departure::Retired, "retired"),
+    (Departure::Namesake, "namesake"),
+    (Departure::Unlisted, "unlisted"),
+];
 
 /// The reason why no new voter list can be started.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -63,11 +63,9 @@ impl Notes {
     pub(super) fn encode(&self) -> Option<String> {
         let mut words = Vec::new();
         for (id, departure) in &self.gone {
-            words.push(match departure {
-                Departure::Terminated => format!("terminated={id}"),
-                Departure::Retired => format!("retired={id}"),
-                Departure::Unlisted => format!("unlisted={id}"),
-            });
+            if let Some((_, word)) = DEPARTURE_WORDS.iter().find(|(it, _)| it == departure) {
+                words.push(format!("{word}={id}"));
+            }
         }
 
         match self.server {
@@ -97,10 +95,10 @@ impl Notes {
         let mut notes = Self::default();
         for word in text.split_whitespace() {
             let (key, value) = word.split_once('=').unwrap_or((word, ""));
+            if let Some((departure, _)) = DEPARTURE_WORDS.iter().find(|(_, it)| *it == key) {
+                notes.add_gone(value, *departure);
+            }
             match key {
-                "terminated" => notes.add_gone(value, Departure::Terminated),
-                "retired" => notes.add_gone(value, Departure::Retired),
-                "unlisted" => notes.add_gone(value, Departure::Unlisted),
                 "answered" => notes.server = ServerUse::Answered,
                 "started" => notes.server = ServerUse::Started,
                 "keeps_voters" => notes.keeps_voters = true,

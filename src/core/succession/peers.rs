@@ -5,8 +5,9 @@ use std::{net::IpAddr, time::Instant};
 use super::{
     creator::{Asker, CreatorFacts, Verdict, VoterFacts},
     departures::proof_of_departure,
+    evidence::{Consequence, Departure},
     intent::CreatorIntent,
-    notes::{Departure, Notes},
+    notes::Notes,
     policy::Policy,
     seats::{Creation, Hosts, Seat, Seats},
     view::SuccessionView,
@@ -75,7 +76,7 @@ pub enum NoPeers {
     UnknownAddress(u32),
     #[error("the agents are agreeing on the host that creates the cluster")]
     ChoosingCreator,
-    #[error("no host may create the cluster until most voters are alive")]
+    #[error("most voters are out of reach: see `chronik-agent status`")]
     NoQuorum,
     #[error(
         "{0} was chosen to create the cluster, and has not reported data yet: see `chronik-agent status`"
@@ -188,7 +189,8 @@ impl Seating<'_> {
             index: self.seats.index.saturating_add(1),
             voters: voters.clone(),
         };
-        let mut seats = self.follow(&next);
+        let mut seats = self.rearrange(&next);
+        seats.creation = self.facts().next_creation(|id| voters.contains(id));
 
         let mut witnesses = Voters::new();
         if *voters == self.policy.list.voters
@@ -202,10 +204,11 @@ impl Seating<'_> {
         (seats, witnesses)
     }
 
-    /// Returns the seats of `next`, a list that this node brings about.
-    pub(super) fn follow(&self, next: &VoterList) -> Seats {
-        let mut seats = self.rearrange(next);
-        seats.creation = self.facts().next_creation(|id| next.voters.contains(id));
+    /// Returns the seats of the present list, which this node has started after the loss of a majority. The lost voters
+    /// may have chosen a creator.
+    pub(super) fn after_loss(&self) -> Seats {
+        let mut seats = self.with_hosts(|hosts| self.seats.follow(self.policy.list, hosts));
+        seats.creation.may_have_data = true;
         seats
     }
 
@@ -299,10 +302,12 @@ impl Seating<'_> {
     }
 
     fn reason_for_no_seat(&self) -> NoPeers {
-        if self.policy.seeks_vote(&self.me) {
+        if !self.policy.seeks_vote(&self.me) {
+            NoPeers::SeeksNoSeat(self.seats.size)
+        } else if self.policy.has_live_majority() {
             NoPeers::NoSeat(self.seats.size)
         } else {
-            NoPeers::SeeksNoSeat(self.seats.size)
+            NoPeers::NoQuorum
         }
     }
 
@@ -358,7 +363,9 @@ impl Seating<'_> {
             server,
             claims_data: bootstrap.claims_data(id, cluster_id),
             is_live: self.policy.is_live(&id),
-            is_terminated: self.departure_of(id) == Some(Departure::Terminated),
+            is_terminated: self
+                .departure_of(id)
+                .is_some_and(|departure| departure.permits(Consequence::ReplaceCreator)),
         }
     }
 

@@ -213,6 +213,23 @@ impl Policy<'_> {
         (voters.len() > self.target_size / 2).then_some(voters)
     }
 
+    /// Returns the live voters that are not `silent`, and as many waiting hosts as there is room for.
+    pub(super) fn remaining_hosts(&self, silent: &Voters) -> Voters {
+        let survivors = self.live_voters().map(|voter| voter.id);
+        let mut voters: Voters = survivors.filter(|id| !silent.contains(id)).collect();
+
+        for host in self.membership.active_servers() {
+            let is_waiting = seeks_vote(host)
+                && self.may_join(host.id)
+                && !silent.contains(&host.id)
+                && ReservedTag::Held.of(&host.tags).is_none();
+            if is_waiting && voters.len() < self.target_size {
+                voters.insert(host.id);
+            }
+        }
+        voters
+    }
+
     pub(super) fn has_live_majority(&self) -> bool {
         self.list.has_majority(|id| self.is_live(id))
     }

@@ -32,6 +32,21 @@ const ROLL_CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time after which the platform would have listed a new host, if that still existed. EC2 can be 30 s late.
 const LISTING_DELAY: Duration = Duration::from_secs(45);
 
+/// The reason why an operator cannot start a new list on this agent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum RenewalRefused {
+    #[error("this agent knows no cluster: see `chronik-agent status`")]
+    NoCluster,
+    #[error("a server lists the voters, so the agents cannot: see `chronik-agent status`")]
+    ListedByServer,
+    #[error("this agent cannot use its state: run the command on another host")]
+    Untrusted,
+    #[error("this agent has just started, and may not have met the voters: retry in ten seconds")]
+    Starting,
+    #[error("no live host can take a seat: start one with --bootstrap-expect {0}")]
+    NoHosts(usize),
+}
+
 /// The attempts of the agent that leads a renewal.
 #[derive(Debug)]
 pub(super) struct Renewal {
@@ -144,7 +159,7 @@ impl Renewal {
         view: &RenewalView<'_>,
         now: Instant,
     ) -> Result<Outgoing, Obstacle> {
-        let electorate = inventory.electorate(view.membership)?;
+        let electorate = inventory.electorate(&consensus.list().voters, view.membership)?;
         let mut gone = inventory.gone_voters(view.hosts, view.scope, view.membership);
 
         // Such a voter has named no instance. Every listed host has answered, so none of them can be its host.
@@ -178,7 +193,7 @@ impl Renewal {
             return Err(Obstacle::HostsChanged);
         }
 
-        let electorate = inventory.electorate(view.membership)?;
+        let electorate = inventory.electorate(&consensus.list().voters, view.membership)?;
         consensus
             .renew(&electorate, view.new_voters)
             .ok_or(Obstacle::HostsChanged)

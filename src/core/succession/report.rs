@@ -3,22 +3,18 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use super::{
-    departures::is_terminated,
-    notes::{Departure, Notes, Obstacle},
+    evidence::Departure,
+    notes::{Notes, Obstacle},
     peers::MissingCreator,
+    voter_hosts::Host,
 };
-use crate::{
-    bootstrap::Cluster,
-    membership::{Membership, ReservedTag},
-    mode::VoterSource,
-    node::NodeId,
-};
+use crate::{bootstrap::Cluster, membership::Membership, mode::VoterSource, node::NodeId};
 
 /// Whose list of voters counts, and what is known about changes to it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct VoterListReport {
     pub source: VoterSource,
-    /// The missing voters that will not return.
+    /// The evidence that missing voters are gone.
     pub gone: BTreeMap<NodeId, Departure>,
     /// The number of voters that the agents aim for. This and the following fields describe only the agents' own list.
     pub target_size: usize,
@@ -51,10 +47,13 @@ impl VoterListReport {
             }
             missing.push(id);
 
-            let announced = member.and_then(|member| ReservedTag::Instance.of(&member.tags));
-            let instance = announced.or(self.missing_instances.get(&id).map(String::as_str));
-            if instance.is_some_and(|instance| is_terminated(instance, membership)) {
-                self.gone.insert(id, Departure::Terminated);
+            let stored = self.missing_instances.get(&id).map(|instance| Host {
+                instance: instance.clone(),
+                scope: None,
+            });
+            let host = member.and_then(Host::of).or(stored);
+            if let Some(departure) = Departure::in_gossip(id, host.as_ref(), membership) {
+                self.gone.insert(id, departure);
             }
         }
         if missing.is_empty() {

@@ -70,9 +70,13 @@ impl VoterHosts {
         }
     }
 
+    pub(super) fn host_of(&self, voter: &NodeId) -> Option<&Host> {
+        let host = self.0.get(voter)?;
+        (host.instance != NOT_YET_LISTED).then_some(host)
+    }
+
     pub(super) fn instance_of(&self, voter: &NodeId) -> Option<&str> {
-        let instance = self.0.get(voter)?.instance.as_str();
-        (instance != NOT_YET_LISTED).then_some(instance)
+        Some(&self.host_of(voter)?.instance)
     }
 
     pub(super) fn instances(&self) -> Vec<String> {

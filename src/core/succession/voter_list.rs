@@ -48,6 +48,13 @@ impl VoterList {
         self.index > other.index || (self.is_restarted() && self > other)
     }
 
+    /// Returns the index of the closed list that ends this one.
+    pub(super) fn closing_index(&self) -> Option<u64> {
+        self.index
+            .checked_add(1)?
+            .checked_next_multiple_of(2 * INDEX_LEAP)
+    }
+
     pub(super) fn may_precede(&self, next: &Voters) -> bool {
         !next.is_empty() && self.voters.symmetric_difference(next).count() <= 1
     }

@@ -1,4 +1,4 @@
-//! Handles `GET /v1/peers`, which gives a server its seat and its peers, and `POST /v1/peers/creator`.
+//! Handles `GET /v1/peers`, which gives a server its seat and its peers, and an operator's changes to the seats.
 
 use std::{net::IpAddr, num::NonZeroU16, time::Duration};
 
@@ -86,6 +86,24 @@ pub(crate) async fn appoint_creator(
                 "the voters have not made this host the creator: see `chronik-agent status`",
             ))
         })
+}
+
+/// Gives the seats of a lost majority to the waiting hosts.
+pub(crate) async fn renew_voters(
+    State(api): State<Api>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, Problem> {
+    let schema::RenewRequest {} = read_json(&headers, body, "send {}").await?;
+    let renewed = api.handle.peers.renew_voters().await?;
+
+    let snapshot = api.handle.snapshot();
+    let cluster = snapshot.founding.cluster.iter();
+    let voters = cluster.flat_map(|cluster| &cluster.voters);
+    Ok(ok_response(json(&schema::RenewResponse {
+        renewed,
+        voters: voters.map(ToString::to_string).collect(),
+    })))
 }
 
 async fn ask(api: &Api, asker: Asker) -> Result<Peers, Problem> {

@@ -1,6 +1,6 @@
 //! Runs the [`Controller`] behind `--backup`, which makes all the decisions. This task only does its I/O.
 
-mod cloud;
+mod census;
 pub(crate) mod host_update;
 mod jobs;
 mod view;
@@ -19,7 +19,6 @@ use futures_util::{
 use tokio::sync::mpsc;
 
 use self::{
-    cloud::Providers,
     host_update::{PendingUpdate, RecoveryEvents},
     jobs::Jobs,
     view::Observer,
@@ -29,6 +28,7 @@ use crate::{
     backup_store::{Backup, BackupStore, KeyFile},
     config::Config,
     handle::{Handle, live_config::LiveConfig},
+    operator::cloud::client::CloudClient,
     os::clock::now,
     snapshot::Snapshot,
     storage::cluster_record,
@@ -124,7 +124,7 @@ impl BackupTask {
     pub(crate) async fn run(mut self, handle: Handle, configuration: LiveConfig) {
         let has_snapshots = self.link.snapshots.is_some();
         let mut observer = Observer::new(configuration.now().config.clone(), has_snapshots);
-        let mut providers = Arc::new(Providers::new(&observer.config));
+        let mut providers = Arc::new(CloudClient::new(&observer.config));
         let key_file = self.link.store.keys().clone();
         let mut keys = key_file.ids().await;
         let mut key_reads = reread(key_file);
@@ -136,7 +136,7 @@ impl BackupTask {
             let config = configuration.now().config.clone();
             let is_reloaded = !Arc::ptr_eq(&config, &observer.config);
             if is_reloaded {
-                providers = Arc::new(Providers::new(&config));
+                providers = Arc::new(CloudClient::new(&config));
                 observer = Observer::new(config.clone(), has_snapshots);
             }
 

@@ -1,13 +1,14 @@
 //! Asks the platform for all its hosts when the state machine needs proof that most voters are gone.
 
-use std::convert::Infallible;
+use std::{convert::Infallible, sync::Arc};
 
 use chronik_core::{
     membership::datacenter,
     succession::{Inventory, InventoryRequest, digest},
 };
-use chronik_providers::{Discover, Presence, Spec};
+use chronik_providers::{InstanceState, Spec};
 
+use super::client::CloudClient;
 use crate::{
     config::{Config, DEFAULT_GOSSIP_PORT},
     handle::{Handle, live_config::LiveConfig},
@@ -45,13 +46,6 @@ pub(super) async fn serve(handle: Handle, configuration: LiveConfig) -> Infallib
     std::future::pending().await
 }
 
-/// Returns true if `provider` can tell this agent that a host is gone. A deleted pod counts only in a cluster without a
-/// server, because its volume may hold a server's data.
-pub(super) fn tracks_hosts(config: &Config, spec: &Spec, provider: &dyn Discover) -> bool {
-    let tracks_pods = spec.provider() == "k8s" && config.flags.replace_voters;
-    tracks_pods || provider.confirms_termination()
-}
-
 /// Returns a digest of where this agent looks for hosts. Returns `None` if it does not replace voters, or if some of its
 /// seeds come from a source that cannot list every host.
 pub(super) fn scope(config: &Config, snapshot: &Snapshot) -> Option<String> {
@@ -61,7 +55,7 @@ pub(super) fn scope(config: &Config, snapshot: &Snapshot) -> Option<String> {
 
     let mut places = Vec::new();
     for spec in &config.retry_join {
-        connect(config, spec).ok()?;
+        require_tracking(config, spec).ok()?;
         places.push(spec.to_string());
     }
     places.sort();
@@ -72,70 +66,51 @@ pub(super) fn scope(config: &Config, snapshot: &Snapshot) -> Option<String> {
     Some(digest(&places.join("\n")))
 }
 
-pub(super) fn connect(config: &Config, spec: &Spec) -> Result<Box<dyn Discover>, String> {
+/// Fails unless the provider of `spec` can tell this agent that a host is gone. A deleted pod counts only in a cluster
+/// without a server, because its volume may hold a server's data.
+pub(super) fn require_tracking(config: &Config, spec: &Spec) -> Result<(), String> {
     let provider = spec
         .connect(DEFAULT_GOSSIP_PORT)
         .map_err(|error| error.to_string())?;
-    if !tracks_hosts(config, spec, &*provider) {
-        return Err(format!(
-            "provider={} cannot confirm that a host is gone",
-            spec.provider()
-        ));
+
+    let tracks_pods = spec.provider() == "k8s" && config.flags.replace_voters;
+    if tracks_pods || provider.confirms_termination() {
+        return Ok(());
     }
-    Ok(provider)
+    Err(format!(
+        "provider={} cannot confirm that a host is gone",
+        spec.provider()
+    ))
 }
 
-async fn take(config: &Config, request: &InventoryRequest) -> Result<Inventory, String> {
+/// Uses new providers, so that no answer comes from a cache.
+async fn take(config: &Arc<Config>, request: &InventoryRequest) -> Result<Inventory, String> {
+    for spec in &config.retry_join {
+        require_tracking(config, spec)?;
+    }
+    let client = CloudClient::new(config);
     let mut inventory = Inventory {
         number: request.number,
         ..Inventory::default()
     };
 
-    for spec in &config.retry_join {
-        let provider = connect(config, spec)?;
-        let prefix = format!("{}:", spec.provider());
-        look_up(&mut inventory, &*provider, &prefix, &request.instances).await?;
+    let found = client.states(&request.instances).await;
+    if let Some(error) = found.error {
+        return Err(error);
+    }
+    for (instance, state) in found.states {
+        match state {
+            InstanceState::Terminated => inventory.terminated.insert(instance),
+            InstanceState::Running | InstanceState::Exists | InstanceState::ShuttingDown => {
+                inventory.existing.insert(instance)
+            }
+            InstanceState::Unknown | InstanceState::Absent => continue,
+        };
+    }
 
-        let hosts = provider.inventory().await.map_err(|error| error.message)?;
-        for addr in hosts.addrs {
-            let Some(instance) = hosts.instances.get(&addr) else {
-                return Err(format!("the instance at {addr} is unknown"));
-            };
-            let name = format!("{prefix}{}", instance.id);
-            inventory.hosts.entry(name).or_default().insert(addr);
-        }
+    for (addr, instance) in client.hosts().await? {
+        let instance = instance.ok_or_else(|| format!("the instance at {addr} is unknown"))?;
+        inventory.hosts.entry(instance).or_default().insert(addr);
     }
     Ok(inventory)
-}
-
-/// Records what `provider` says about those `instances` that have its `prefix`.
-async fn look_up(
-    inventory: &mut Inventory,
-    provider: &dyn Discover,
-    prefix: &str,
-    instances: &[String],
-) -> Result<(), String> {
-    let ids: Vec<_> = instances
-        .iter()
-        .filter_map(|instance| instance.strip_prefix(prefix))
-        .map(str::to_owned)
-        .collect();
-    if ids.is_empty() {
-        return Ok(());
-    }
-
-    let found = provider
-        .presence(&ids)
-        .await
-        .map_err(|error| error.message)?;
-    for (id, presence) in found {
-        let instance = format!("{prefix}{id}");
-        // Kubernetes cannot tell a deleted pod from one in another cluster, so its answer counts as mere absence.
-        if presence == Presence::Gone && provider.confirms_termination() {
-            inventory.terminated.insert(instance);
-        } else if presence == Presence::Exists {
-            inventory.existing.insert(instance);
-        }
-    }
-    Ok(())
 }

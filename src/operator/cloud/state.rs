@@ -12,8 +12,9 @@ use chronik_core::{
     node::NodeId,
     succession::{Inventory, InventoryRequest},
 };
+use chronik_rules::termination::Terminations;
 
-use super::{statefulset, termination::Terminations};
+use super::statefulset;
 use crate::operator::published::{Changes, Published};
 
 #[derive(Debug)]

@@ -1,21 +1,15 @@
 //! Asks the cloud about the instances of members that are down, and passes the results to the event loop.
-//! [`super::termination`] has the rules.
+//! [`chronik_rules::termination`] has the rules.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    convert::Infallible,
-    time::Duration,
-};
+use std::{collections::BTreeMap, convert::Infallible, time::Duration};
 
-use chronik_core::{membership::Member, node::NodeId};
-use chronik_providers::{Discover, Presence};
+use chronik_core::{membership::Member, node::NodeId, succession::Departure};
+use chronik_providers::InstanceState;
+use chronik_rules::termination::{self, CloudMember, InstanceChecks, Terminations};
 
-use super::{
-    inventory,
-    termination::{self, CloudMember, InstanceChecks, Terminations},
-};
+use super::{client::CloudClient, inventory};
 use crate::{
-    config::{Config, DEFAULT_GOSSIP_PORT},
+    config::Config,
     handle::{Handle, live_config::LiveConfig},
     net::own_instance,
     os::clock::now,
@@ -25,46 +19,53 @@ use crate::{
 /// Interval between evaluations while a member with a known instance is down.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// The provider that lists this agent's own instance, and that can confirm terminations.
-struct OwnCloud {
+/// This agent's instance, according to a provider that can confirm terminations.
+struct OwnInstance {
     /// The provider's spec, with its secrets masked.
     spec: String,
-    name: &'static str,
-    provider: Box<dyn Discover>,
-    /// This agent's instance, as `PROVIDER:ID`.
+    /// The instance, as `PROVIDER:ID`.
     instance: String,
     /// See [`inventory::scope`]. Of several agents on a host, only the one with the listed port has a scope.
     scope: Option<String>,
 }
 
-impl OwnCloud {
-    /// Finds the instance that has one of this host's addresses in the providers' latest results. `unsupported` remembers the
-    /// specs that cannot confirm terminations, so that their providers are not created again after every poll.
-    fn find(
-        config: &Config,
-        snapshot: &Snapshot,
-        unsupported: &mut BTreeSet<String>,
-    ) -> Option<Self> {
+/// Follows the providers' listings of this host.
+#[derive(Default)]
+struct OwnInstanceTracker {
+    own: Option<OwnInstance>,
+    /// Whether each spec can confirm terminations, so that its provider is not created again after every poll.
+    is_supported: BTreeMap<String, bool>,
+}
+
+impl OwnInstanceTracker {
+    /// Takes the instance from the latest listing that has this host, because an earlier one may still have shown the
+    /// address's last owner. A host that is no longer listed keeps its instance while that provider is configured.
+    fn update(&mut self, config: &Config, snapshot: &Snapshot) {
+        let reports = &snapshot.discovery.providers;
+        let is_configured = |spec: &String| reports.iter().any(|report| report.spec == *spec);
+        self.is_supported.retain(|spec, _| is_configured(spec));
+        self.own.take_if(|own| !is_configured(&own.spec));
+
         let me = snapshot.about.advertised;
         for spec in &config.retry_join {
-            let report = snapshot.discovery.providers.iter().find(|report| {
-                let is_candidate =
-                    !report.instances.is_empty() && !unsupported.contains(&report.spec);
-                is_candidate && report.spec == spec.to_string()
-            });
-            let Some(report) = report else {
+            let Some(report) = reports.iter().find(|it| it.spec == spec.to_string()) else {
                 continue;
             };
             let instance = match own_instance::find(&report.instances, me) {
-                Some(instance) if !instance.id.is_empty() => instance,
+                Some(listed) if !listed.id.is_empty() => {
+                    format!("{}:{}", report.provider, listed.id)
+                }
                 Some(_) | None => continue,
             };
+            if self.own.as_ref().is_some_and(|it| it.instance == instance) {
+                return;
+            }
 
-            let Ok(provider) = spec.connect(DEFAULT_GOSSIP_PORT) else {
-                continue;
-            };
-            if !inventory::tracks_hosts(config, spec, &*provider) {
-                unsupported.insert(report.spec.clone());
+            let is_supported = self
+                .is_supported
+                .entry(report.spec.clone())
+                .or_insert_with(|| inventory::require_tracking(config, spec).is_ok());
+            if !*is_supported {
                 continue;
             }
 
@@ -74,89 +75,31 @@ impl OwnCloud {
             } else {
                 None
             };
-
-            let name = spec.provider();
-            return Some(Self {
+            self.own = Some(OwnInstance {
                 spec: report.spec.clone(),
-                name,
-                provider,
-                instance: format!("{name}:{}", instance.id),
+                instance,
                 scope,
             });
+            return;
         }
-        None
     }
+}
 
-    fn is_configured(&self, snapshot: &Snapshot) -> bool {
-        let mut reports = snapshot.discovery.providers.iter();
-        reports.any(|report| report.spec == self.spec)
-    }
-
-    /// Adopts the new id of an Azure machine that has moved to another resource group. Its last segment stays the same.
-    fn follow_move(mut self, snapshot: &Snapshot) -> Self {
-        let last_segment = self.instance.rsplit('/').next();
-        let moved = snapshot
-            .discovery
-            .providers
-            .iter()
-            .filter(|report| report.spec == self.spec)
-            .filter_map(|report| own_instance::find(&report.instances, snapshot.about.advertised))
-            .find(|instance| instance.id.rsplit('/').next() == last_segment);
-
-        if let Some(instance) = moved {
-            self.instance = format!("{}:{}", self.name, instance.id);
-        }
-        self
-    }
-
-    /// Asks the cloud about `instances`. They and the result have the prefix `PROVIDER:`.
-    async fn presence(
-        &self,
-        instances: &[String],
-        config: &Config,
-    ) -> Result<BTreeMap<String, Presence>, String> {
-        let ids: Vec<_> = instances
-            .iter()
-            .filter_map(|instance| Some(instance.split_once(':')?.1.to_owned()))
-            .collect();
-        let mut found = self
-            .provider
-            .presence(&ids)
-            .await
-            .map_err(|error| error.message)?;
-
-        // Such a provider sees only its own namespace, so the others must lack the instance too.
-        if !self.provider.confirms_termination() {
-            let others = config
-                .retry_join
-                .iter()
-                .filter(|spec| spec.provider() == self.name && spec.to_string() != self.spec);
-            for spec in others {
-                let provider = inventory::connect(config, spec)?;
-                let there = provider
-                    .presence(&ids)
-                    .await
-                    .map_err(|error| error.message)?;
-                found.extend(
-                    there
-                        .into_iter()
-                        .filter(|(_, presence)| *presence != Presence::Gone),
-                );
-            }
-        }
-
-        Ok(found
-            .into_iter()
-            .map(|(id, presence)| (format!("{}:{id}", self.name), presence))
-            .collect())
+/// Returns the evidence in the cloud's answer about an instance. Only a platform that passes
+/// [`inventory::require_tracking`] is asked, so absence is as good as a termination.
+fn departure_of(state: InstanceState) -> Option<Departure> {
+    match state {
+        InstanceState::Terminated | InstanceState::Absent => Some(Departure::Terminated),
+        InstanceState::ShuttingDown => Some(Departure::ShuttingDown),
+        InstanceState::Running | InstanceState::Exists | InstanceState::Unknown => None,
     }
 }
 
 /// Keeps the published terminations up to date for as long as the agent runs.
 pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) -> Infallible {
     let mut checks = InstanceChecks::default();
-    let mut cloud: Option<OwnCloud> = None;
-    let mut unsupported = BTreeSet::new();
+    let mut tracker = OwnInstanceTracker::default();
+    let mut client = CloudClient::new(&configuration.now().config);
     let mut discovery_index = 0;
     let mut was_failing = false;
 
@@ -164,16 +107,9 @@ pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) -> Infallib
         let snapshot = handle.snapshot();
         if snapshot.discovery.index != discovery_index {
             discovery_index = snapshot.discovery.index;
-            // A process never moves to another instance. The instance that was found is therefore kept while its
-            // provider is configured, even if the provider no longer lists it. Only its id can change, when an Azure
-            // machine moves to another resource group (`follow_move`).
-            cloud = match cloud {
-                Some(cloud) if cloud.is_configured(&snapshot) => Some(cloud.follow_move(&snapshot)),
-                Some(_) | None => {
-                    OwnCloud::find(&configuration.now().config, &snapshot, &mut unsupported)
-                }
-            };
+            tracker.update(&configuration.now().config, &snapshot);
         }
+        let own = tracker.own.as_ref();
 
         let missing_voters = handle.voter_list().missing_instances;
         checks.is_urgent = !missing_voters.is_empty();
@@ -182,19 +118,28 @@ pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) -> Infallib
         // The waits below must not keep an old snapshot in memory.
         drop(snapshot);
 
-        if !due.is_empty()
-            && let Some(cloud) = &cloud
-        {
+        if !due.is_empty() && own.is_some() {
             let config = configuration.now().config.clone();
-            let response = cloud.presence(&due, &config).await;
-            if !was_failing && let Err(error) = &response {
+            if !client.is_for(&config) {
+                client = CloudClient::new(&config);
+            }
+
+            let found = client.states(&due).await;
+            if !was_failing && let Some(error) = &found.error {
                 tracing::warn!(
                     error,
                     "cannot ask the cloud whether a member's instance is terminated"
                 );
             }
-            was_failing = response.is_err();
-            for instance in checks.record(due, response.as_ref().ok(), now()) {
+            was_failing = found.error.is_some();
+
+            // One region that fails must not delay the answers of the others.
+            let has_answer = !was_failing || !found.states.is_empty();
+            let states = found.states.into_iter();
+            let departures = states
+                .filter_map(|(instance, state)| Some((instance, departure_of(state)?)))
+                .collect();
+            for instance in checks.record(due, has_answer.then_some(&departures), now()) {
                 tracing::info!(
                     instance,
                     "the cloud confirms that the instance is terminated"
@@ -203,8 +148,8 @@ pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) -> Infallib
         }
 
         let terminations = Terminations {
-            instance: cloud.as_ref().map(|cloud| cloud.instance.clone()),
-            scope: cloud.as_ref().and_then(|cloud| cloud.scope.clone()),
+            instance: own.map(|own| own.instance.clone()),
+            scope: own.and_then(|own| own.scope.clone()),
             confirmations: checks.confirmations(),
             members: termination::terminated(&members),
         };
@@ -214,7 +159,7 @@ pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) -> Infallib
             .state
             .update(|state| state.terminations = terminations);
         // The first poll's result is read at once: a voter that dies before it has named its instance leaves no trace.
-        if cloud.is_some() || !members.is_empty() || !checks.is_idle() {
+        if own.is_some() || !members.is_empty() || !checks.is_idle() {
             tokio::time::sleep(INTERVAL).await;
         }
 

@@ -1,6 +1,7 @@
 //! Implements `voters`, which lists the server cluster's members and lets an operator change them.
 
 mod list;
+mod renew;
 
 use std::time::{Duration, Instant};
 
@@ -65,6 +66,10 @@ enum VotersSubcommand {
     ///
     /// The kept server's data starts a cluster with one member, which the others then join. Run this command against that server's own agent.
     Recover(RecoverArgs),
+    /// Give the seats of a permanently lost majority to the waiting hosts
+    ///
+    /// Use this where the agents keep the list of voters, as they do without --server. The cluster id and all data stay, and no host is told to create a cluster. Running it again, on any host, changes nothing.
+    Renew(renew::RenewArgs),
 }
 
 /// The flags of `voters recover`.
@@ -115,6 +120,7 @@ pub(crate) async fn run(args: VotersArgs, output: &mut Output<'_>) -> Result<Out
         Some(VotersSubcommand::Remove(args)) => execute_change("remove", args, output).await,
         Some(VotersSubcommand::Replace(args)) => execute_change("replace", args, output).await,
         Some(VotersSubcommand::Recover(args)) => recover(args, output).await,
+        Some(VotersSubcommand::Renew(args)) => renew::run(args, output).await,
     }
 }
 

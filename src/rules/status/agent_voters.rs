@@ -213,7 +213,7 @@ fn unlisted_hosts(situation: &Situation<'_>) -> Option<Problem> {
     Some(Problem::note(Code::HostUnlisted, None, message).with_fix(fix))
 }
 
-pub(super) fn lost_quorum(situation: &Situation<'_>, cluster: &Cluster) -> Problem {
+pub(super) fn lost_quorum(situation: &Situation<'_>) -> Problem {
     let membership = situation.facts.membership;
     let size = situation.facts.voter_list.target_size;
     let hosts: Vec<_> = membership.active_servers().collect();
@@ -236,7 +236,7 @@ pub(super) fn lost_quorum(situation: &Situation<'_>, cluster: &Cluster) -> Probl
 
     Problem::new(Code::QuorumLost, None, "most voters are out of reach")
         .with(steps.into_iter().map(Advice::Text))
-        .with(override_advice(situation, cluster))
+        .with([renew_advice()])
 }
 
 /// Returns what blocks a new list of voters, if the agents could start one at all.
@@ -289,36 +289,11 @@ fn describe_obstacle(situation: &Situation<'_>, obstacle: &Obstacle) -> String {
     }
 }
 
-/// Returns the command that makes the live hosts the voters of a new cluster, if there are enough of them.
-pub(super) fn override_advice(situation: &Situation<'_>, cluster: &Cluster) -> Option<Advice> {
-    let facts = situation.facts;
-    let mut hosts: Vec<_> = facts.membership.active_servers().collect();
-
-    // An override must not draw hosts away from another cluster.
-    hosts.retain(|host| host.founding.cluster_id.is_none_or(|id| id == cluster.id));
-
-    // Gossip still lists a voter that has only just stopped answering.
-    for voter in situation.voters.iter().filter(|voter| !voter.is_in_contact) {
-        hosts.retain(|host| Some(host.id) != voter.id);
-    }
-
-    // An initial member refuses an override if a program has read its decision. That protects a server which never
-    // reports, so such a member comes first, unless `--replace-voters` allows a new start.
-    hosts.sort_by_key(|host| cluster.has_founder(host.id));
-    if !replaces_quickly(situation) {
-        hosts.reverse();
-    }
-
-    let founders = hosts.get(..facts.voter_list.target_size)?;
-    let ids = Vec::from_iter(founders.iter().map(|host| host.id.to_string())).join(",");
-    let place = if facts.has_key() {
-        ""
-    } else {
-        " on each of these founders"
-    };
-    Some(Advice::Text(format!(
-        "only if this persists, and you have verified that they are permanently gone, run \
-         `chronik-agent bootstrap override --founders {ids}`{place}; any program that polls \
-         /v1/bootstrap is then told to create a new cluster"
-    )))
+/// Returns the command that gives the seats of a lost majority to the waiting hosts.
+pub(super) fn renew_advice() -> Advice {
+    Advice::Text(
+        "only if you have verified that the missing voters are permanently gone, run \
+         `chronik-agent voters renew` on any one host, which keeps the cluster and its data"
+            .to_owned(),
+    )
 }

@@ -68,12 +68,12 @@ fn slow_servers() -> Problem {
 /// Returns the problem of a cluster in which this host sees no quorum, with the advice that applies.
 fn lost_quorum(situation: &Situation<'_>, of_voters: &[Problem]) -> Problem {
     let quorum = situation.facts.quorum;
-    if let Some(cluster) = situation.facts.cluster_of_agents()
+    if situation.facts.cluster_of_agents().is_some()
         && situation.has_only_agents
         && agent_voters::replaces_quickly(situation)
         && !situation.unseen().is_empty()
     {
-        return agent_voters::lost_quorum(situation, cluster);
+        return agent_voters::lost_quorum(situation);
     }
 
     if let Some(problem) = unmanaged_voters(situation) {
@@ -279,12 +279,10 @@ fn harmless_advice(
 
 /// Returns the advice for a hopeless outage: the step that loses data, and what to consider before it.
 fn last_resort_advice(situation: &Situation<'_>, outage: Outage<'_>) -> Vec<Advice> {
-    if situation.has_only_agents
-        && let Some(cluster) = situation.facts.cluster_of_agents()
-    {
-        let add_hosts = "if they are permanently gone, start new hosts and check the status again";
-        let advice = agent_voters::override_advice(situation, cluster);
-        return vec![advice.unwrap_or_else(|| Advice::Text(add_hosts.to_owned()))];
+    let agents_alive = situation.voters.iter().filter(|voter| voter.is_in_contact);
+    let has_lost_agents = agents_alive.count() <= situation.voters.len() / 2;
+    if has_lost_agents && situation.facts.cluster_of_agents().is_some() {
+        return vec![agent_voters::renew_advice()];
     }
 
     let Outage {

@@ -97,11 +97,12 @@ impl<'a> Situation<'a> {
         unseen.map(|voter| voter.name.clone()).collect()
     }
 
-    /// Returns the unseen voters whose instances are not known to be terminated.
+    /// Returns the unseen voters whose hosts may still run their agents.
     pub(super) fn unseen_but_existing(&self) -> Vec<String> {
         let mut names = self.unseen();
         for voter in &self.voters {
-            if self.facts.departure_of(voter.id) == Some(Departure::Terminated) {
+            let departure = self.facts.departure_of(voter.id);
+            if departure.is_some_and(|it| !matches!(it, Departure::Retired | Departure::Unlisted)) {
                 names.retain(|name| *name != voter.name);
             }
         }

@@ -366,15 +366,23 @@ fn unresponsive_voter(situation: &Situation<'_>, voter: &VoterState, code: Code)
         let state = agent_state(voter);
         let message = format!("voter {name} is unavailable: its agent {state}");
         match situation.facts.departure_of(voter.id) {
-            Some(Departure::Terminated) => {
+            Some(Departure::Terminated | Departure::Vanished) => {
                 let message = format!("{message}, and its instance is terminated");
+                return Problem::new(code, Some(name), message);
+            }
+            Some(Departure::ShuttingDown) => {
+                let message = format!("{message}, and its instance is shutting down");
+                return Problem::new(code, Some(name), message);
+            }
+            Some(Departure::NewAgent | Departure::Namesake) if situation.has_only_agents => {
+                let message = format!("voter {name} is unavailable: its host runs a new agent");
                 return Problem::new(code, Some(name), message);
             }
             Some(Departure::Retired) => {
                 let message = format!("voter {name} is unavailable: it has left permanently");
                 return Problem::new(code, Some(name), message);
             }
-            Some(Departure::Unlisted) | None => {}
+            Some(Departure::NewAgent | Departure::Namesake | Departure::Unlisted) | None => {}
         }
 
         if situation.has_new_agent(voter) {

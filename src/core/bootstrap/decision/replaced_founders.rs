@@ -72,6 +72,14 @@ pub(super) fn adapt(
             }];
             Decision::Wait { reasons }
         }
+        // The initial members can no longer create the cluster together, and a survivor must not do so alone.
+        Decision::Bootstrap(group) if successors.is_restarted && !has_driver => {
+            if inputs.server_holds_data() {
+                Decision::Resume(with_voters(group))
+            } else {
+                Decision::Join(with_voters(group))
+            }
+        }
         // A late initial member must initialise as the others did, even if it takes its peers from `voters`.
         Decision::Bootstrap(_) if is_voter && has_run && inputs.server_is_empty() => decision,
         Decision::Bootstrap(group) if is_voter || inputs.server_holds_data() => {

@@ -196,6 +196,7 @@ fn decide(
     };
     let successors = Successors {
         has_creator: false,
+        is_restarted: false,
         cluster_id: CERTIFICATE.id(),
         voters: state.list.iter().map(voter).collect(),
         config_index: (mutant == Some(Mutant::TakesListForServers)).then_some(1),

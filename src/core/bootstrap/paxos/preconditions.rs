@@ -408,9 +408,10 @@ fn check_seeds(
     }
 
     if !older.is_empty() {
-        let remedy = "open the gossip port between these hosts, for TCP and UDP; if an instance \
-                      belongs to no cluster, stop it or run `chronik-agent bootstrap vouch --gone \
-                      ADDR` (on every waiting agent if there is no gossip key)";
+        let remedy = "if they belong to another deployment, as in another VPC, give this one another \
+                      tag; if to this one, open the gossip port between these hosts, for TCP and \
+                      UDP; if an instance belongs to no cluster, stop it or run `chronik-agent \
+                      bootstrap vouch --gone ADDR` (on every waiting agent if there is no gossip key)";
         let names = DisplayList(older).to_string();
         reasons.push(WaitCause::INSTANCE_UNREACHABLE.reason(&names, remedy));
     }

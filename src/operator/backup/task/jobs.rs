@@ -9,7 +9,8 @@ use chronik_rules::disaster_recovery::{
 };
 use futures_util::{StreamExt as _, TryStreamExt as _};
 
-use super::cloud::Providers;
+use super::census;
+use crate::operator::cloud::client::CloudClient;
 use crate::{
     backup_store::{self, Backup, BackupOrigin},
     config::Config,
@@ -22,7 +23,7 @@ use crate::{
 pub(super) struct Jobs {
     pub(super) link: BackupLink,
     pub(super) config: Arc<Config>,
-    pub(super) providers: Arc<Providers>,
+    pub(super) providers: Arc<CloudClient>,
 }
 
 impl Jobs {
@@ -57,7 +58,7 @@ impl Jobs {
         absent: Vec<RecordedMember>,
         snapshot: Arc<Snapshot>,
     ) -> Result<(Census, Vec<StoredBackup>), String> {
-        let census = self.providers.census(&absent, &snapshot).await;
+        let census = census::take(&self.providers, &absent, &snapshot).await;
         let backups = self.list().await?;
         Ok((census, backups))
     }

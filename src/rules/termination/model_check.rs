@@ -96,22 +96,26 @@ impl State {
     }
 
     /// Returns what the cloud can answer: an error, nothing, or the truth about both instances.
-    fn responses(&self, mutant: Option<Mutant>) -> [Option<BTreeMap<String, Presence>>; 3] {
+    fn responses(&self, mutant: Option<Mutant>) -> [Option<BTreeMap<String, Departure>>; 3] {
         let truth = |instance: usize| match self.machines[instance] {
-            Machine::Terminated => Presence::Gone,
-            Machine::Stopped if mutant == Some(Mutant::StoppedIsGone) => Presence::Gone,
-            Machine::Stopped | Machine::Running => Presence::Exists,
+            Machine::Terminated => Some(Departure::Terminated),
+            Machine::Stopped if mutant == Some(Mutant::StoppedIsGone) => {
+                Some(Departure::Terminated)
+            }
+            // Such an instance is not terminated yet, so it must count for no more than one that is stopped.
+            Machine::Stopped => Some(Departure::ShuttingDown),
+            Machine::Running => None,
         };
         let omitted = (0..2).filter(|_| mutant == Some(Mutant::OmissionIsGone));
         let omitted = omitted
-            .map(|instance| (name(instance), Presence::Gone))
+            .map(|instance| (name(instance), Departure::Terminated))
             .collect();
         [
             None,
             Some(omitted),
             Some(
                 (0..2)
-                    .map(|instance| (name(instance), truth(instance)))
+                    .filter_map(|instance| Some((name(instance), truth(instance)?)))
                     .collect(),
             ),
         ]

@@ -1,8 +1,8 @@
-//! Decides which members' cloud instances are confirmed to be terminated. Performs no I/O.
+//! Schedules the requests to the cloud about members that are down, and publishes the answers.
 //!
 //! Each agent publishes its instance in a reserved gossip tag. When a member fails or leaves, the agent that has run
-//! longest asks the cloud, and lists the instances that are gone in a second tag. A member counts as terminated only
-//! while it is down and its latest instance is on such a list. A node whose volume moves to a new instance keeps its id
+//! longest asks the cloud, and lists the instances that are terminated or shutting down in a second tag. A member counts as
+//! terminated only while it is down and its latest instance is on such a list. A node whose volume moves to a new instance keeps its id
 //! but publishes that instance, so the confirmation does not follow it.
 
 #[cfg(test)]
@@ -16,9 +16,8 @@ use std::{
 use chronik_core::{
     membership::{Member, Membership, ReservedTag},
     node::{Epoch, NodeId},
-    succession::digest,
+    succession::{Consequence, Departure},
 };
-use chronik_providers::Presence;
 
 /// Minimum interval between two requests to the cloud. EC2 takes a minute or so to terminate an instance.
 const MIN_INTERVAL: Duration = Duration::from_secs(10);
@@ -35,23 +34,20 @@ const MAX_INSTANCES: usize = 32;
 
 /// The results that the event loop publishes and acts on.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Terminations {
+pub struct Terminations {
     /// The value of this agent's [`ReservedTag::Instance`].
-    pub(crate) instance: Option<String>,
+    pub instance: Option<String>,
     /// The value of this agent's [`ReservedTag::Scope`].
-    pub(crate) scope: Option<String>,
+    pub scope: Option<String>,
     /// The value of this agent's [`ReservedTag::Terminated`].
-    pub(crate) confirmations: Option<String>,
+    pub confirmations: Option<String>,
     /// The terminated members, each with the start that ran on that instance.
-    pub(crate) members: BTreeMap<NodeId, Epoch>,
+    pub members: BTreeMap<NodeId, Epoch>,
 }
 
 impl Terminations {
     /// Returns the terminated members that have not returned since this was computed.
-    pub(crate) fn current<'a>(
-        &self,
-        membership: &'a Membership,
-    ) -> impl Iterator<Item = &'a Member> {
+    pub fn current<'a>(&self, membership: &'a Membership) -> impl Iterator<Item = &'a Member> {
         self.members.iter().filter_map(|(id, epoch)| {
             membership
                 .members
@@ -63,7 +59,7 @@ impl Terminations {
 
 /// What gossip says about a member that runs on a known instance.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct CloudMember {
+pub struct CloudMember {
     id: NodeId,
     epoch: Epoch,
     is_active: bool,
@@ -73,7 +69,7 @@ pub(crate) struct CloudMember {
 }
 
 impl CloudMember {
-    pub(crate) fn of(member: &Member) -> Option<Self> {
+    pub fn of(member: &Member) -> Option<Self> {
         Some(Self {
             id: member.id,
             epoch: member.epoch,
@@ -87,7 +83,7 @@ impl CloudMember {
     }
 
     /// Describes a missing voter that gossip has forgotten, as after a restart of all agents.
-    pub(crate) fn of_forgotten_voter(id: NodeId, instance: String) -> Self {
+    pub fn of_forgotten_voter(id: NodeId, instance: String) -> Self {
         Self {
             id,
             epoch: Epoch(0),
@@ -102,15 +98,15 @@ impl CloudMember {
     }
 }
 
-/// Returns the members that are down, and whose instances a live member has found to be gone.
-pub(crate) fn terminated(members: &[CloudMember]) -> BTreeMap<NodeId, Epoch> {
+/// Returns the members that are down, and whose instances are so surely gone that their data can be given up.
+pub fn terminated(members: &[CloudMember]) -> BTreeMap<NodeId, Epoch> {
     let live = members.iter().filter(|member| member.is_active);
-    let gone: BTreeSet<_> = live
-        .flat_map(|member| member.confirmations.split(','))
-        .collect();
+    let tags = Vec::from_iter(live.map(|member| member.confirmations.as_str()));
 
     let is_gone = |member: &&CloudMember| {
-        !member.is_active && gone.contains(digest(&member.instance).as_str())
+        !member.is_active
+            && Departure::confirmed(&member.instance, tags.iter().copied())
+                .is_some_and(|departure| departure.permits(Consequence::GiveUpData))
     };
     members
         .iter()
@@ -121,7 +117,7 @@ pub(crate) fn terminated(members: &[CloudMember]) -> BTreeMap<NodeId, Epoch> {
 
 /// Schedules this agent's requests to the cloud, and remembers their results.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct InstanceChecks {
+pub struct InstanceChecks {
     /// The instances in doubt.
     schedule: BTreeMap<String, PendingCheck>,
     /// The instances that are gone, each with the last time at which its member was listed.
@@ -131,7 +127,7 @@ pub(crate) struct InstanceChecks {
     confirmed_by_others: BTreeMap<NodeId, (CloudMember, Instant)>,
     not_before: Option<Instant>,
     /// True while a voter on the agents' own list is missing.
-    pub(crate) is_urgent: bool,
+    pub is_urgent: bool,
 }
 
 /// An instance whose member is down, and that is not known to be gone.
@@ -139,12 +135,13 @@ pub(crate) struct InstanceChecks {
 struct PendingCheck {
     down_since: Instant,
     due_at: Instant,
+    is_shutting_down: bool,
 }
 
 impl InstanceChecks {
     /// Updates the confirmations and the schedule from `members`, and returns the instances that the agent `me` should
     /// ask the cloud about now, the most overdue first. Returns none during the pause after the last request.
-    pub(crate) fn due(&mut self, members: &[CloudMember], me: NodeId, now: Instant) -> Vec<String> {
+    pub fn due(&mut self, members: &[CloudMember], me: NodeId, now: Instant) -> Vec<String> {
         self.expire_confirmations(members, now);
         let known = self.with_recently_reaped(members, now);
         self.update_schedule(&known, me, now);
@@ -205,6 +202,7 @@ impl InstanceChecks {
         let first_check = PendingCheck {
             down_since: now,
             due_at: now,
+            is_shutting_down: false,
         };
 
         let mut schedule = BTreeMap::new();
@@ -221,11 +219,11 @@ impl InstanceChecks {
     }
 
     /// Records the cloud's response about the instances in `asked`; `None` if the request failed. Returns those that
-    /// are gone.
-    pub(crate) fn record(
+    /// are terminated.
+    pub fn record(
         &mut self,
         asked: Vec<String>,
-        response: Option<&BTreeMap<String, Presence>>,
+        response: Option<&BTreeMap<String, Departure>>,
         now: Instant,
     ) -> Vec<String> {
         let pause = match response {
@@ -235,18 +233,17 @@ impl InstanceChecks {
         };
         self.not_before = Some(now + pause);
 
-        // The longer a member has been down, the less often its instance is checked.
-        for instance in &asked {
-            if let Some(check) = self.schedule.get_mut(instance) {
-                let down_for = now - check.down_since;
-                check.due_at = now + (down_for / 10).min(MAX_INTERVAL);
-            }
-        }
-
         let mut gone = Vec::new();
         for instance in asked {
-            let presence = response.and_then(|response| response.get(&instance));
-            if presence == Some(&Presence::Gone) {
+            let departure = response.and_then(|response| response.get(&instance));
+
+            // The longer a member has been down, the less often its instance is checked.
+            if let Some(check) = self.schedule.get_mut(&instance) {
+                let down_for = now - check.down_since;
+                check.due_at = now + (down_for / 10).min(MAX_INTERVAL);
+                check.is_shutting_down |= departure == Some(&Departure::ShuttingDown);
+            }
+            if departure == Some(&Departure::Terminated) {
                 self.gone.insert(instance.clone(), now);
                 gone.push(instance);
             }
@@ -255,19 +252,27 @@ impl InstanceChecks {
     }
 
     /// Returns true if nothing is scheduled or published.
-    pub(crate) fn is_idle(&self) -> bool {
+    pub fn is_idle(&self) -> bool {
         self.schedule.is_empty() && self.gone.is_empty()
     }
 
     /// Returns the value of this agent's [`ReservedTag::Terminated`]. Members that are still listed come first.
-    pub(crate) fn confirmations(&self) -> Option<String> {
+    pub fn confirmations(&self) -> Option<String> {
         let mut gone: Vec<_> = self.gone.iter().collect();
         gone.sort_by_key(|(_, seen)| std::cmp::Reverse(**seen));
-        let digests: BTreeSet<_> = gone
+        let terminated = gone
             .iter()
-            .take(MAX_INSTANCES)
-            .map(|(instance, _)| digest(instance))
-            .collect();
+            .map(|(instance, _)| Departure::Terminated.confirmation(instance));
+        let shutting_down = self
+            .schedule
+            .iter()
+            .filter(|(instance, check)| {
+                check.is_shutting_down && !self.gone.contains_key(*instance)
+            })
+            .map(|(instance, _)| Departure::ShuttingDown.confirmation(instance));
+
+        let entries = terminated.chain(shutting_down);
+        let digests: BTreeSet<_> = entries.take(MAX_INSTANCES).collect();
 
         if digests.is_empty() {
             return None;
@@ -294,6 +299,8 @@ fn provider_to_check(members: &[CloudMember], me: NodeId) -> Option<&str> {
 
 #[cfg(test)]
 mod tests {
+    use chronik_core::succession::digest;
+
     use super::*;
 
     pub(crate) fn member(number: u8, instance: &str, is_active: bool) -> CloudMember {
@@ -372,7 +379,7 @@ mod tests {
         let due = checks.due(&members, me, now);
         checks.record(
             due,
-            Some(&[("aws:c".to_owned(), Presence::Gone)].into()),
+            Some(&[("aws:c".to_owned(), Departure::Terminated)].into()),
             now,
         );
         for (listed, seconds, is_published) in [(3, 600, true), (2, 659, true), (2, 660, false)] {
