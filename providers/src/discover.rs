@@ -80,12 +80,7 @@ pub trait Discover: Send + Sync {
         &self,
         ids: &[String],
     ) -> Result<BTreeMap<String, InstanceState>, DiscoverError> {
-        let to_state = |presence| match presence {
-            Presence::Exists => InstanceState::Exists,
-            Presence::Gone if self.confirms_termination() => InstanceState::Terminated,
-            Presence::Gone => InstanceState::Absent,
-            Presence::Unknown => InstanceState::Unknown,
-        };
+        let to_state = |presence| InstanceState::of(presence, self.confirms_termination());
 
         let found = self.presence(ids).await?.into_iter();
         Ok(found.map(|(id, it)| (id, to_state(it))).collect())
@@ -152,6 +147,17 @@ pub enum InstanceState {
     Unknown,
     /// It is not where this provider looks, and the platform keeps no record of what was deleted.
     Absent,
+}
+
+impl InstanceState {
+    pub(crate) fn of(presence: Presence, confirms_termination: bool) -> Self {
+        match presence {
+            Presence::Exists => Self::Exists,
+            Presence::Gone if confirms_termination => Self::Terminated,
+            Presence::Gone => Self::Absent,
+            Presence::Unknown => Self::Unknown,
+        }
+    }
 }
 
 /// A cloud's advance notice that it will terminate the local instance.

@@ -455,6 +455,23 @@ mod tests {
         }
     }
 
+    #[test]
+    fn age_survives_a_stop_and_start() {
+        use aws_sdk_ec2::types::InstanceNetworkInterfaceAttachment;
+
+        let first_start = SystemTime::UNIX_EPOCH;
+        let last_start = first_start + std::time::Duration::from_secs(86_400);
+        let attachment = InstanceNetworkInterfaceAttachment::builder()
+            .device_index(0)
+            .attach_time(first_start.into());
+        let interface = InstanceNetworkInterface::builder().attachment(attachment.build());
+        let instance = Instance::builder()
+            .launch_time(last_start.into())
+            .network_interfaces(interface.build());
+
+        assert_eq!(first_launch(&instance.build()), Some(first_start));
+    }
+
     /// Returns the addresses and the warnings of a poll that finds these instances.
     fn addrs_and_warnings(
         instances: &[Instance],

@@ -14,7 +14,7 @@ use super::{
     token::TokenSource,
 };
 use crate::{
-    discover::{Cadence, Discover, Presence},
+    discover::{Cadence, Discover, InstanceState, Presence},
     lookup::{ListKind, Lookup, LookupError, to_public},
     registration::Source,
     seeds::{DiscoverError, FailureKind, Seeds},
@@ -190,6 +190,16 @@ impl<C: Cloud> Provider<C> {
         self.spec.port.map_or(self.default_port, NonZeroU16::get)
     }
 
+    async fn instance_state(&self, api: &Api, id: &str) -> Result<InstanceState, ApiError> {
+        let presence = self.spec.cloud.presence(api, id).await?;
+        if presence == Presence::Exists
+            && matches!(self.spec.cloud.is_running(api, id).await, Ok(true))
+        {
+            return Ok(InstanceState::Running);
+        }
+        Ok(InstanceState::of(presence, C::CONFIRMS_TERMINATION))
+    }
+
     /// Pairs each id with the result of its lookup, and omits those whose lookup failed. If all failed, returns the
     /// last error, and discards the cached credentials if that is a rejection.
     fn by_id<T>(
@@ -269,13 +279,13 @@ impl<C: Cloud> Discover for Provider<C> {
         self.by_id(ids, results)
     }
 
-    async fn running(&self, ids: &[String]) -> Result<Vec<String>, DiscoverError> {
+    async fn instance_states(
+        &self,
+        ids: &[String],
+    ) -> Result<BTreeMap<String, InstanceState>, DiscoverError> {
         let api = self.open().await.map_err(|error| self.fail(error))?;
-        let results = join_all(ids.iter().map(|id| self.spec.cloud.is_running(&api, id))).await;
-
-        let mut running = self.by_id(ids, results)?;
-        running.retain(|_, is_running| *is_running);
-        Ok(running.into_keys().collect())
+        let results = join_all(ids.iter().map(|id| self.instance_state(&api, id))).await;
+        self.by_id(ids, results)
     }
 }
 
