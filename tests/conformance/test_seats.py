@@ -260,6 +260,36 @@ def test_galera_restarts_only_from_the_newest_data(deploy, record_property):
     record_property("writes", deployment.writer.verify())
 
 
+@pytest.mark.nightly
+@pytest.mark.parametrize("server", ["galera", "vault"])
+def test_creator_that_failed_creates_no_cluster_after_its_replacement(deploy, record_property, server):
+    deployment = deploy(server)
+    deployment.agent_flags = " --replace-voters"
+    creator, second, third = (deployment.launch().start("agent") for _ in range(3))
+    deployment.read_seats()
+
+    command = creator.commands["server"]
+    creator.commands["server"] += " --no-such-option"
+    eventually(lambda: creator.start().services["server"].starts > 1)
+    second.start()
+    third.start()
+    creator.kill()
+    deployment.hand_over(creator, deployment.launch().start())
+
+    # The creator has reported data, so only an operator can know that it has none.
+    eventually(lambda: "chronik-agent bootstrap create" in " ".join(second.run("chronik-agent status").text.split()))
+    second.check("chronik-agent bootstrap create --yes")
+    deployment.connect()
+    deployment.settle()
+
+    creator.commands["server"] = command
+    creator.start()
+    deployment.terminate(third)
+    deployment.hand_over(third, creator)
+    deployment.settle()
+    record_property("writes", deployment.writer.verify())
+
+
 def test_refresh_before_the_first_start(deploy, record_property):
     deployment = deploy("galera")
     for _ in range(3):

@@ -29,6 +29,9 @@ class Example(Kind):
         """Asserts, by asking the servers, that `hosts` are full members, and no replaced host is one."""
         raise NotImplementedError
 
+    def running_host(self):
+        return next(host for host in self.cluster.hosts if host.may_run_server())
+
     @contextmanager
     def connection(self, host):
         """Lends this thread's connection to `host`, which stays open until a request fails."""

@@ -34,7 +34,7 @@ class Server(Example):
             "CREATE DATABASE IF NOT EXISTS test; CREATE TABLE IF NOT EXISTS test.numbers (number INT PRIMARY KEY); "
             f"GRANT ALL ON test.* TO tester IDENTIFIED BY '{self.secret}'"
         )
-        self.cluster.hosts[0].check(f'mariadb -e "{statements}"')
+        self.running_host().check(f'mariadb -e "{statements}"')
 
     def write(self, host, number):
         self.query(host, f"INSERT INTO test.numbers VALUES ({number})")

@@ -26,7 +26,7 @@ class Server(Example):
         return session.client("s3", endpoint_url=f"http://{host.ip}:9000", config=config)
 
     def initialize(self):
-        with self.connection(self.cluster.hosts[0]) as s3:
+        with self.connection(self.running_host()) as s3:
             if not s3.list_buckets()["Buckets"]:
                 s3.create_bucket(Bucket=BUCKET)
 

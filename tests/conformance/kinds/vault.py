@@ -40,7 +40,7 @@ class Server(Example):
         return json.loads(text or "{}")
 
     def initialize(self):
-        host = self.cluster.hosts[0]
+        host = self.running_host()
         if "numbers/" not in self.request(host, "GET", "sys/mounts"):
             self.request(host, "POST", "sys/mounts/numbers", {"type": "kv"})
 
