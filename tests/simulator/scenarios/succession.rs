@@ -2,6 +2,8 @@
 
 mod defaults;
 mod group;
+mod refresh;
+mod renewal;
 mod scaling;
 mod seats;
 

@@ -12,7 +12,10 @@ use super::{
     Cluster, Encryption, FOUNDERS, SECOND,
     group::{Group, instance},
 };
-use crate::world::{HostIndex, Simulation, discovery::PollMutant, servers::REPLACE_AFTER};
+use crate::{
+    support::seed_count,
+    world::{HostIndex, Simulation, discovery::PollMutant, servers::REPLACE_AFTER},
+};
 
 const SURVIVOR: HostIndex = FOUNDERS[0];
 const MISSING: HostIndex = FOUNDERS[2];
@@ -114,9 +117,46 @@ fn reinstalled_host_takes_the_vote_of_its_predecessor() {
     group.power_off(&[MISSING]);
     group.cluster.world.wipe(MISSING);
     group.power_on(MISSING);
-    group.cluster.world.run_for(REPLACE_AFTER);
 
     group.assert_reaches_full_quorum();
+}
+
+/// No cloud names the hosts, as with containers that have no volume. A spare must not get ahead of the new agent.
+#[test]
+fn new_agent_with_the_name_and_address_of_a_voter_takes_its_vote() {
+    for seed in 0..seed_count::scaled(32) {
+        let mut cluster = Cluster::start(seed, Encryption::Off, Participation::Voter);
+        cluster.add_host();
+        cluster.world.run_for(20 * SECOND);
+
+        cluster.world.crash(MISSING);
+        cluster.world.wipe(MISSING);
+        cluster.world.start(MISSING);
+        cluster.world.run_for(30 * SECOND);
+
+        let new_agent = cluster.world.id(MISSING);
+        assert!(
+            cluster.voters_of(SURVIVOR).contains(&new_agent),
+            "seed {seed}"
+        );
+    }
+}
+
+/// The address of a stopped or cut-off voter may be in use elsewhere, as in overlapping networks.
+#[test]
+fn agent_on_another_instance_is_no_evidence_against_a_voter() {
+    let mut group = group_with_spare();
+    let voter = group.cluster.world.id(MISSING);
+
+    group.power_off(&[MISSING]);
+    group.cluster.world.wipe(MISSING);
+    group.power_on(MISSING);
+    group.cluster.world.drive_machine(MISSING, |machine, now| {
+        machine.set_tag(ReservedTag::Instance, Some("cloud:another"), now);
+    });
+    group.run_for(60 * SECOND);
+
+    assert!(group.cluster.voters_of(SURVIVOR).contains(&voter));
 }
 
 #[test]
