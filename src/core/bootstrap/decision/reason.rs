@@ -234,7 +234,8 @@ reasons! {
     } = "server_state_lost",
         "the server may have lost data of cluster {cluster_id}: it is empty, and the servers of {unseen} are not \
          all confirmed to be empty",
-        "start them through `chronik-agent exec`; only if that fails, run `chronik-agent bootstrap override \
+        "if any of them has data, mount this server's data or replace this host; if none has, \
+         start them through `chronik-agent exec`; only if that fails, run `chronik-agent bootstrap override \
          --i-will-lose-data --founders {founders}` with the ids that remain";
 
     /// The local server has no data, and its endpoints differ from those in the initial configuration.
