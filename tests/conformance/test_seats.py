@@ -10,9 +10,10 @@ from hosts import AGENT, consistently, eventually
 from test_upgrade import released_agent
 
 SERVERS = ["galera", "minio", "vault"]
-# How a user of 0.7.0 or 0.8.0 starts MinIO.
+# How a user of 0.7.0 or 0.8.0 starts MinIO. The voters of 0.7.0 have no address.
 MINIO_FROM_VOTERS = r"""
-until voters=$(curl -fsS localhost:7947/v1/bootstrap | jq -r '.voters[]?.addr' | cut -d: -f1 | grep .); do sleep 1; done
+until voters=$(curl -fsS localhost:7947/v1/bootstrap | jq -r '.voters[]? | .addr // .name' | cut -d: -f1 | grep .)
+do sleep 1; done
 mkdir -p /var/lib/minio/drive
 exec minio server $(printf 'http://%s:9000/var/lib/minio/drive ' $voters)
 """
@@ -333,13 +334,24 @@ def test_minio_from_released_voters_restarts_after_upgrade_and_replacement(deplo
         eventually(host.start().decision)
     deployment.settle()
 
-    # An order by age or by address would move both survivors.
     old = deployment.seats[0]
     deployment.terminate(old)
     deployment.hand_over(old, launch(AGENT))
     eventually(deployment.check_seats)
-    deployment.restart()
+    for host in deployment.seats:
+        assert [it["name"] for it in host.decision()["voters"]] == [it.name for it in deployment.seats]
+
+    # The survivors start first, so their agents must remember the successor.
+    successor, *survivors = deployment.seats
+    for host in deployment.seats:
+        host.stop()
+    for host in survivors:
+        host.start()
     deployment.writer.wait_for_progress()
+    for host in survivors:
+        assert host.decision()["voters"][0]["addr"] == f"{successor.ip}:7946"
+
+    successor.start()
     written = set(deployment.writer.acknowledged)
     eventually(
         lambda: all(written <= deployment.kind.read(it) for it in deployment.seats), errors=deployment.kind.errors
