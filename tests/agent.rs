@@ -17,8 +17,8 @@ pub(crate) mod malicious_packets;
 mod membership;
 mod protocol_version;
 mod reload;
-#[cfg(feature = "aws")]
 mod seats;
+#[cfg(feature = "aws")]
 mod secret_masking;
 pub(crate) mod secret_sources;
 pub(crate) mod server_driver;

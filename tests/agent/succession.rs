@@ -135,10 +135,9 @@ fn leave_for_good_warns_only_if_it_ends_the_quorum() {
     assert_eq!(harmful.code, 0);
 }
 
-/// An agent that hears from nobody goes on listing the voters for a while, because it may be cut off itself. It is the
-/// only live host, so an override with three founders would have to name silent voters.
+/// An agent that hears from nobody goes on listing the voters for a while, because it may be cut off itself.
 #[test]
-fn status_does_not_advise_an_override_that_names_silent_voters() {
+fn new_list_names_no_silent_voter() {
     let founders = start_founders(&[]);
     let spare = start_spare("x", &founders[0], &[]);
 
@@ -146,20 +145,25 @@ fn status_does_not_advise_an_override_that_names_silent_voters() {
         founder.signal("STOP");
     }
 
-    let status = wait_for_status(&spare, "most voters are out of reach");
-    assert!(!status.contains("bootstrap override"), "{status}");
+    wait_for_status(&spare, "most voters are out of reach");
+    renew_voters(&spare);
+    wait_for_voters(&spare, ["x"]);
 }
 
 /// All founders crash before they can hand their votes over. The cluster has no server, so the advice in `status` must
 /// not warn of data loss.
 #[test]
-fn crashed_founders_are_replaced_by_an_override_without_data_warnings() {
+fn crashed_founders_are_replaced_by_one_command_that_keeps_the_cluster() {
     let mut founders = start_founders(&[]);
     let successors = SUCCESSORS.map(|name| start_spare(name, &founders[0], &[]));
+    let cluster_id = bootstrap_response(&founders[0])["cluster_id"].clone();
+
+    let too_early = run_cli_on(&successors[0], "voters renew --yes");
+    assert!(too_early.stdout.contains("Nothing was changed"));
 
     founders.iter_mut().for_each(AgentProcess::kill);
 
-    let status = wait_for_status(&successors[0], "bootstrap override");
+    let status = wait_for_status(&successors[0], "`chronik-agent voters renew`");
     for server_advice in ["writes", "snapshot", "--i-will-lose-data", "systemctl"] {
         assert!(
             !status.contains(server_advice),
@@ -167,13 +171,15 @@ fn crashed_founders_are_replaced_by_an_override_without_data_warnings() {
         );
     }
 
-    let advised_override = override_command_in_status(&successors[0]);
-    for agent in &successors {
-        // The override stays pending until the last agent has accepted it.
-        run_cli_on(agent, &format!("{advised_override} --yes"));
-    }
+    // One host is enough, and more do no harm.
+    renew_voters(&successors[0]);
+    renew_voters(&successors[2]);
 
-    wait_for_voters(&successors[0], SUCCESSORS);
+    for agent in &successors {
+        wait_for_voters(agent, SUCCESSORS);
+        assert_eq!(bootstrap_response(agent)["cluster_id"], cluster_id);
+        assert_eq!(bootstrap_response(agent)["decision"], "join");
+    }
 }
 
 /// The voters are `a`, `b` and `c`, with `--replace-voters`. The spare takes the vote of the stopped `a` only when
@@ -403,6 +409,14 @@ fn hand_votes_over_and_stop_founders(flags: &[&str]) -> ([AgentProcess; 3], [Age
     (founders, successors)
 }
 
+/// Runs `voters renew`, which an agent refuses in its first seconds.
+fn renew_voters(agent: &AgentProcess) {
+    poll_until(TIMEOUT, || {
+        let output = run_cli_on(agent, "voters renew --yes");
+        (output.code == 0).then_some(()).ok_or(output.stderr)
+    });
+}
+
 /// Waits until `status` advises an override, and returns that command's arguments.
 fn override_command_in_status(agent: &AgentProcess) -> String {
     let status = wait_for_status(agent, "bootstrap override");
@@ -438,11 +452,11 @@ fn sorted_names(list: &Value) -> Vec<&str> {
 }
 
 #[track_caller]
-fn wait_for_voters(agent: &AgentProcess, expected: [&str; 3]) {
+fn wait_for_voters<const N: usize>(agent: &AgentProcess, expected: [&str; N]) {
     poll_until(TIMEOUT, || {
         let quorum = agent.get("/v1/quorum").json();
         let is_whole =
-            quorum["voters_alive"] == 3 && sorted_names(&quorum["voter_list"]) == expected;
+            quorum["voters_alive"] == N && sorted_names(&quorum["voter_list"]) == expected;
         is_whole.then_some(()).ok_or(quorum.to_string())
     });
 }

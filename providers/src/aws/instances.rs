@@ -460,7 +460,7 @@ mod tests {
         use aws_sdk_ec2::types::InstanceNetworkInterfaceAttachment;
 
         let first_start = SystemTime::UNIX_EPOCH;
-        let last_start = first_start + std::time::Duration::from_secs(86_400);
+        let last_start = first_start + Duration::from_secs(86_400);
         let attachment = InstanceNetworkInterfaceAttachment::builder()
             .device_index(0)
             .attach_time(first_start.into());

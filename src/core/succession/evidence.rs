@@ -3,9 +3,10 @@
 //! All of it counts only while the member's agent is down. An agent that is merely down is no evidence: its host may be
 //! stopped, slow or cut off.
 
+use minicbor::{Decode, Encode};
+use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use super::voter_hosts::Host;
 use crate::{
     membership::{Member, Membership, ReservedTag},
     node::NodeId,
@@ -46,6 +47,24 @@ pub enum Consequence {
     ReplaceCreator,
     /// The agents stop waiting for data that only its server may have.
     GiveUpData,
+}
+
+/// The values of an agent's [`ReservedTag::Instance`] and [`ReservedTag::Scope`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Encode, Decode)]
+pub(super) struct Host {
+    #[n(0)]
+    pub(super) instance: String,
+    #[n(1)]
+    pub(super) scope: Option<String>,
+}
+
+impl Host {
+    pub(super) fn of(member: &Member) -> Option<Self> {
+        Some(Self {
+            instance: ReservedTag::Instance.of(&member.tags)?.to_owned(),
+            scope: ReservedTag::Scope.of(&member.tags).map(str::to_owned),
+        })
+    }
 }
 
 impl Departure {
@@ -115,7 +134,11 @@ impl Departure {
     }
 
     /// Returns what the live `agent` shows about a node that is down, and that ran on `host`.
-    fn shown_by(agent: &Member, down: Option<&Member>, host: Option<&Host>) -> Option<Self> {
+    pub(super) fn shown_by(
+        agent: &Member,
+        down: Option<&Member>,
+        host: Option<&Host>,
+    ) -> Option<Self> {
         let at_address = down.filter(|down| down.addr == agent.addr);
         let Some(host) = host else {
             let is_namesake = at_address.is_some_and(|down| down.name == agent.name);

@@ -6,10 +6,10 @@ use std::{
 };
 
 use super::{
-    evidence::{Consequence, Departure},
+    evidence::{Consequence, Departure, Host},
     notes::Obstacle,
     policy::seeks_vote,
-    voter_hosts::{Host, VoterHosts},
+    voter_hosts::VoterHosts,
     voter_list::Voters,
 };
 use crate::{

@@ -3,10 +3,9 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use super::{
-    evidence::Departure,
+    evidence::{Departure, Host},
     notes::{Notes, Obstacle},
     peers::MissingCreator,
-    voter_hosts::Host,
 };
 use crate::{bootstrap::Cluster, membership::Membership, mode::VoterSource, node::NodeId};
 
@@ -20,6 +19,8 @@ pub struct VoterListReport {
     pub target_size: usize,
     /// True if the list was restarted after the loss of a majority.
     pub is_restarted: bool,
+    /// True if most agents on the list are down, even if new agents run beside their servers.
+    pub lacks_majority: bool,
     /// This agent's `--replace-failed`; `None` for `never`.
     pub replace_after: Option<Duration>,
     /// The names of the voters that refuse to replace a missing one, because of `--replace-failed never`.

@@ -5,11 +5,8 @@ use std::collections::BTreeMap;
 use minicbor::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-use super::{notes::Notes, voter_list::Voters};
-use crate::{
-    membership::{Member, Membership, ReservedTag},
-    node::NodeId,
-};
+use super::{evidence::Host, notes::Notes, voter_list::Voters};
+use crate::{membership::Membership, node::NodeId};
 
 /// Stands in for the instance of a host that was too new to be listed. Release 0.7.0 takes it for one that may return.
 const NOT_YET_LISTED: &str = "not-yet-listed";
@@ -19,24 +16,6 @@ const NOT_YET_LISTED: &str = "not-yet-listed";
 #[serde(transparent)]
 #[cbor(transparent)]
 pub struct VoterHosts(#[n(0)] BTreeMap<NodeId, Host>);
-
-/// The values of an agent's [`ReservedTag::Instance`] and [`ReservedTag::Scope`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Encode, Decode)]
-pub(super) struct Host {
-    #[n(0)]
-    pub(super) instance: String,
-    #[n(1)]
-    pub(super) scope: Option<String>,
-}
-
-impl Host {
-    pub(super) fn of(member: &Member) -> Option<Self> {
-        Some(Self {
-            instance: ReservedTag::Instance.of(&member.tags)?.to_owned(),
-            scope: ReservedTag::Scope.of(&member.tags).map(str::to_owned),
-        })
-    }
-}
 
 impl VoterHosts {
     /// Drops the former voters, and records what the current ones announce.

@@ -83,8 +83,14 @@ fn coverage_table() -> Vec<(&'static str, MessageCoverage)> {
         ),
         ("{obstacle}: see `chronik-agent discovery`", Informational),
         (
-            "`chronik-agent bootstrap override --founders {ids}`{place}",
-            Test("crashed_founders_are_replaced_by_an_override_without_data_warnings"),
+            "`chronik-agent voters renew` on any one host",
+            Test("crashed_founders_are_replaced_by_one_command_that_keeps_the_cluster"),
+        ),
+        ("most voters are out of reach: see", Informational),
+        ("this agent knows no cluster: see", Informational),
+        (
+            "a server lists the voters, so the agents cannot: see",
+            Informational,
         ),
         (
             "`chronik-agent bootstrap override --founders {}`; without a gossip key",
