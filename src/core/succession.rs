@@ -76,7 +76,7 @@ pub use self::{
 };
 pub(crate) use self::{intent::Intent, view::SuccessionView};
 use crate::{
-    bootstrap::{Cluster, ClusterId, DataLoss, DisplayList, InitialConfig, ServerUse},
+    bootstrap::{Attestation, Cluster, ClusterId, DataLoss, DisplayList, InitialConfig, ServerUse},
     membership::{Member, Membership, ReservedTag},
     node::NodeId,
 };
@@ -321,6 +321,13 @@ impl Succession {
         if policy.is_still_joining(now) {
             return Err(RenewalRefused::Starting);
         }
+        let may_run = |voter: &NodeId| {
+            let answers = policy.is_live(voter) && !silent.contains(voter);
+            answers || departures::is_listed_as_running(*voter, &policy, &self.hosts, view)
+        };
+        if list.has_majority(may_run) {
+            return Err(RenewalRefused::StillRunning);
+        }
 
         let voters = policy.remaining_hosts(silent);
         if voters.is_empty() {
@@ -396,8 +403,12 @@ impl Succession {
         } else {
             ServerUse::Unused
         };
+        // A server with data reports that before it asks for its peers.
+        let is_empty =
+            self.intent.creator.awaits_seat && view.bootstrap.attestation() == Attestation::Silent;
         let notes = Notes {
             server,
+            has_empty_server: is_empty && !self.is_voter() && lacks_voter,
             gone: self.departures.gone.clone(),
             keeps_voters: lacks_voter && self.is_voter() && self.intent.replace_after.is_none(),
             is_retiring: self.intent.is_retiring,
@@ -419,6 +430,7 @@ impl Succession {
 
         report.target_size = policy.target_size;
         report.is_restarted = list.is_restarted();
+        report.lacks_majority = !policy.has_live_majority();
         report.replace_after = self.intent.replace_after;
         report.has_had_server = view.has_had_server;
         report.missing_creator = self
@@ -964,7 +976,7 @@ impl Succession {
                 let policy = self.policy(consensus.list(), view);
                 let timeout = self.intent.replace_after;
                 self.departures
-                    .assess(&policy, &self.hosts, view.discovery, timeout, now)
+                    .assess(&policy, &self.hosts, view, timeout, now)
             }
             Some(_) | None => Departures::default(),
         };

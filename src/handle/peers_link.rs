@@ -16,6 +16,8 @@ pub(crate) enum PeersRequest {
         asker: Asker,
         reply: Reply<Peers, NoPeers>,
     },
+    /// The server reports data, and may be about to create the cluster.
+    CheckCreation { reply: Reply<(), NoPeers> },
     /// An operator's command to make this host the creator of the cluster.
     OrderCreation {
         loss: DataLoss,
@@ -37,6 +39,12 @@ impl PeersLink {
     /// Returns this host's seat and peers, once anything that the answer depends on is on disk.
     pub(crate) async fn ask(&self, asker: Asker) -> Result<Peers, HandleError<NoPeers>> {
         self.send(|reply| PeersRequest::Ask { asker, reply }).await
+    }
+
+    /// Fails if the server was told to create the cluster, and that no longer holds.
+    pub(crate) async fn check_creation(&self) -> Result<(), HandleError<NoPeers>> {
+        self.send(|reply| PeersRequest::CheckCreation { reply })
+            .await
     }
 
     /// Returns once this agent has accepted the command. The other voters have yet to agree.

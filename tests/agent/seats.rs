@@ -171,6 +171,17 @@ fn failed_creation_is_repeated_only_on_an_operators_word() {
     assert_eq!(peers_of(&agent)["create"], false);
 }
 
+/// The agent has lost its state, and has not met the others yet.
+#[test]
+fn report_of_data_must_be_repeated_until_the_agent_knows_a_cluster() {
+    let agent = AgentProcess::start(&["--bootstrap-expect", "3"]);
+
+    let (status, detail) = agent.put("/v1/server", HAS_DATA).problem();
+
+    assert_eq!(status, 503);
+    assert!(detail.contains("knows no cluster yet"), "{detail}");
+}
+
 #[test]
 fn report_with_an_empty_server_id_is_refused() {
     let agent = AgentProcess::start(&["--bootstrap-expect", "1"]);

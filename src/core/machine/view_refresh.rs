@@ -12,7 +12,9 @@ use super::{
     zone_of,
 };
 use crate::{
-    bootstrap::{Certificate, Contact, DataLoss, FounderExpectation, SeedView, Status},
+    bootstrap::{
+        Attestation, Certificate, Contact, DataLoss, FounderExpectation, SeedView, Status,
+    },
     escape::shown,
     gossip::{self, MetadataTooLarge},
     membership::{
@@ -344,12 +346,14 @@ impl Machine {
 
         let intent = &mut self.voters.succession.intent.creator;
         match &answer {
-            Ok(_) => {
+            Ok(peers) => {
+                intent.was_told_to_create = peers.create;
                 intent.has_asked = true;
                 intent.awaits_ballot = false;
             }
             Err(NoPeers::ChoosingCreator) => intent.awaits_ballot = true,
             Err(NoPeers::AwaitingCreator(_)) => intent.has_asked = true,
+            Err(NoPeers::NoSeat(_)) => intent.awaits_seat = true,
             Err(_) => return answer,
         }
 
@@ -360,6 +364,25 @@ impl Machine {
         }
         self.refresh_tracker.mark_outdated();
         answer
+    }
+
+    /// Checks the first report of data after an answer. If that answer has named this host as the creator, its server
+    /// creates the cluster next, so the answer must still hold.
+    ///
+    /// # Errors
+    /// Fails if another host has become the creator, or may have.
+    #[doc(hidden)]
+    pub fn check_creation(&mut self, now: Instant) -> Result<(), NoPeers> {
+        let is_about_to_create = self.voters.succession.intent.creator.was_told_to_create
+            && self.bootstrap.attestation() != Attestation::HoldsData;
+        if !is_about_to_create {
+            return Ok(());
+        }
+
+        match self.ask_for_peers(Asker::Observer, now) {
+            Ok(peers) if peers.create => Ok(()),
+            Ok(_) | Err(_) => Err(NoPeers::NoLongerCreator),
+        }
     }
 
     /// Returns true if the record on disk shows that the local server may have started.

@@ -13,9 +13,14 @@ use super::{
     evidence::{Consequence, Departure},
     notes::Notes,
     policy::Policy,
+    view::SuccessionView,
     voter_hosts::VoterHosts,
 };
-use crate::{bootstrap::Cluster, discovery::Discovery, membership::Membership, node::NodeId};
+use crate::{
+    bootstrap::{Attestation, Cluster},
+    membership::{Member, Membership},
+    node::NodeId,
+};
 
 /// One voter's evidence about the others.
 #[derive(Debug, Default)]
@@ -32,14 +37,14 @@ impl Departures {
         &self,
         policy: &Policy<'_>,
         hosts: &VoterHosts,
-        discovery: &Discovery,
+        view: &SuccessionView<'_>,
         timeout: Option<Duration>,
         now: Instant,
     ) -> Self {
         let mut next = Self::default();
 
         for &voter in &policy.list.voters {
-            if let Some(departure) = proof_of_departure(voter, policy, hosts) {
+            if let Some(departure) = proof_of_departure(voter, policy, hosts, view) {
                 next.gone.insert(voter, departure);
                 continue;
             }
@@ -49,7 +54,7 @@ impl Departures {
             if !is_down {
                 continue;
             }
-            let seeds = discovery.complete_seeds();
+            let seeds = view.discovery.complete_seeds();
             if seeds
                 .as_ref()
                 .is_some_and(|seeds| may_be_listed(voter, policy.membership, seeds))
@@ -109,6 +114,7 @@ pub(super) fn proof_of_departure(
     voter: NodeId,
     policy: &Policy<'_>,
     hosts: &VoterHosts,
+    view: &SuccessionView<'_>,
 ) -> Option<Departure> {
     let membership = policy.membership;
     let member = membership.members.get(&voter);
@@ -124,12 +130,44 @@ pub(super) fn proof_of_departure(
         .live_voters()
         .filter_map(|other| Notes::of(other).gone.remove(&voter))
         .filter(|departure| *departure != Departure::Unlisted);
-    let present = Departure::in_gossip(voter, hosts.host_of(&voter), membership);
+    let host = hosts.host_of(&voter);
+    let mut present = Departure::in_gossip(voter, host, membership);
+
+    // The server may have outlived its agent. It then keeps its ordinal, through the new agent's report of its data.
+    let is_data_in_doubt = matches!(present, Some(Departure::NewAgent | Departure::Namesake))
+        && view.bootstrap.claims_data(voter, view.cluster.id);
+    let is_empty_successor = |agent: &Member| {
+        let is_empty =
+            agent.founding.attestation == Attestation::Blank || Notes::of(agent).has_empty_server;
+        is_empty && Departure::shown_by(agent, member, host).is_some()
+    };
+    if is_data_in_doubt && !membership.active().any(is_empty_successor) {
+        present = None;
+    }
 
     let strongest = remembered.chain(present).min()?;
     strongest
         .permits(Consequence::MoveSeat)
         .then_some(strongest)
+}
+
+/// Returns true if a cloud's last answer has the instance of `voter`. Other providers also list hosts that are gone.
+pub(super) fn is_listed_as_running(
+    voter: NodeId,
+    policy: &Policy<'_>,
+    hosts: &VoterHosts,
+    view: &SuccessionView<'_>,
+) -> bool {
+    let Some(member) = policy.membership.members.get(&voter) else {
+        return false;
+    };
+    let mut others = policy.membership.active().filter(|other| other.id != voter);
+    let has_lost_address = others.any(|other| other.addr == member.addr);
+
+    hosts.instance_of(&voter).is_some()
+        && view.discovery.seeds().contains_key(&member.addr)
+        && !has_lost_address
+        && proof_of_departure(voter, policy, hosts, view).is_none()
 }
 
 /// Returns true if a seed at which no agent answers may be the host of `voter`.

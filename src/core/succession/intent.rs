@@ -1,9 +1,6 @@
 //! Holds what the operator wants of this node, and derives the change that it proposes.
 
-use std::{
-    collections::BTreeSet,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use super::{notes::Notes, policy::Policy, schedule::Proposal, seats::Creation};
 use crate::{
@@ -45,6 +42,10 @@ pub(crate) struct CreatorIntent {
     pub(crate) has_asked: bool,
     /// True while its answer depends on a ballot for this node as the creator.
     pub(crate) awaits_ballot: bool,
+    /// True if its last answer told it to create the cluster.
+    pub(crate) was_told_to_create: bool,
+    /// True if it has been told to wait for a seat.
+    pub(crate) awaits_seat: bool,
     pub(super) order: Option<CreatorOrder>,
 }
 
@@ -149,11 +150,7 @@ impl Intent {
 
 /// Returns the turn in which `me` asks for a vote: the best of the waiting `hosts` first, then its equals, then the rest.
 fn turn_among<'a>(me: NodeId, hosts: impl Iterator<Item = &'a Member>, policy: &Policy<'_>) -> u32 {
-    let members = policy.membership.members.values();
-    let vacated: BTreeSet<_> = members
-        .filter(|member| !member.status.is_active())
-        .map(|member| member.addr)
-        .collect();
+    let vacated = policy.vacated_addresses();
 
     // A host without `--bootstrap-expect` may be a client. A new agent at an earlier one's address may have that one's
     // server. The end of a host that is not listed yet is hard to prove.

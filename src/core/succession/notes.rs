@@ -50,6 +50,8 @@ pub(super) struct Notes {
     pub(super) is_retiring: bool,
     /// True if this host is new, and the platform does not list it yet.
     pub(super) awaits_listing: bool,
+    /// True if this host has no seat, and its server has asked for one without reporting data.
+    pub(super) has_empty_server: bool,
     /// What keeps this agent from starting a new list.
     pub(super) obstacle: Option<Obstacle>,
 }
@@ -82,6 +84,9 @@ impl Notes {
         if self.awaits_listing {
             words.push("awaits_listing".to_owned());
         }
+        if self.has_empty_server {
+            words.push("empty_server".to_owned());
+        }
         words.extend(self.obstacle.as_ref().map(encode_obstacle));
 
         if words.is_empty() {
@@ -104,6 +109,7 @@ impl Notes {
                 "keeps_voters" => notes.keeps_voters = true,
                 "retiring" => notes.is_retiring = true,
                 "awaits_listing" => notes.awaits_listing = true,
+                "empty_server" => notes.has_empty_server = true,
                 _ => notes.obstacle = decode_obstacle(key, value).or(notes.obstacle),
             }
         }
@@ -153,6 +159,7 @@ mod tests {
             format!("unlisted={id} awaits_listing"),
             format!("unlisted_member={id}"),
             "silent_host=aws:i-1".to_owned(),
+            "empty_server".to_owned(),
             "voters_may_return".to_owned(),
             "hosts_changed".to_owned(),
             "no_inventory".to_owned(),

@@ -82,6 +82,10 @@ pub enum NoPeers {
         "{0} was chosen to create the cluster, and has not reported data yet: see `chronik-agent status`"
     )]
     AwaitingCreator(String),
+    #[error(
+        "this host may no longer be the creator: do not create the cluster, but ask /v1/peers again"
+    )]
+    NoLongerCreator,
 }
 
 /// The reason why an operator cannot make this host the creator.
@@ -286,7 +290,11 @@ impl Seating<'_> {
         if self.policy.is_still_joining(now) {
             return Err(NoPeers::Starting);
         }
-        let Some((seat, own)) = self.seats.seat_of(self.me) else {
+
+        // A new agent beside a voter's data answers for that seat, even before the ballots have passed it on.
+        let mut seats = self.seats.numbered();
+        let inherited = seats.find(|(_, seat)| self.heir_of(seat) == Some(self.me));
+        let Some((seat, own)) = self.seats.seat_of(self.me).or(inherited) else {
             return Err(self.reason_for_no_seat());
         };
 
@@ -312,7 +320,9 @@ impl Seating<'_> {
     }
 
     fn describe(&self, number: u32, seat: &Seat) -> Result<Peer, NoPeers> {
-        let status = if seat.is_vacant || self.departure_of(seat.holder).is_some() {
+        let status = if self.heir_of(seat).is_some() {
+            PeerStatus::Alive
+        } else if seat.is_vacant || self.departure_of(seat.holder).is_some() {
             PeerStatus::Gone
         } else if self.policy.is_live(&seat.holder) {
             PeerStatus::Alive
@@ -328,6 +338,15 @@ impl Seating<'_> {
             ip: ip.ok_or(NoPeers::UnknownAddress(number))?,
             status,
         })
+    }
+
+    /// Returns the new agent that runs beside the data of this seat's holder, unless it has a seat already.
+    fn heir_of(&self, seat: &Seat) -> Option<NodeId> {
+        let bootstrap = self.view.bootstrap;
+        let agent = bootstrap.current_agent_of(seat.holder, self.view.cluster.id);
+
+        let is_heir = agent != seat.holder && !self.policy.list.voters.contains(&agent);
+        is_heir.then_some(agent)
     }
 
     fn facts(&self) -> CreatorFacts {
@@ -380,7 +399,7 @@ impl Seating<'_> {
     }
 
     fn departure_of(&self, id: NodeId) -> Option<Departure> {
-        proof_of_departure(id, &self.policy, self.hosts)
+        proof_of_departure(id, &self.policy, self.hosts, self.view)
     }
 
     fn ip_of(&self, id: NodeId) -> Option<IpAddr> {

@@ -1,7 +1,8 @@
 //! Decides which change of the voters a node proposes, and which it agrees to.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
     time::{Duration, Instant},
 };
 
@@ -218,7 +219,11 @@ impl Policy<'_> {
         let survivors = self.live_voters().map(|voter| voter.id);
         let mut voters: Voters = survivors.filter(|id| !silent.contains(id)).collect();
 
-        for host in self.membership.active_servers() {
+        let mut hosts = Vec::from_iter(self.membership.active_servers());
+        let vacated = self.vacated_addresses();
+        hosts.sort_by_key(|host| !vacated.contains(&host.addr));
+
+        for host in hosts {
             let is_waiting = seeks_vote(host)
                 && self.may_join(host.id)
                 && !silent.contains(&host.id)
@@ -228,6 +233,13 @@ impl Policy<'_> {
             }
         }
         voters
+    }
+
+    /// Returns the addresses of the agents that are down. A new agent at one of them may have the old one's server.
+    pub(super) fn vacated_addresses(&self) -> BTreeSet<SocketAddr> {
+        let members = self.membership.members.values();
+        let down = members.filter(|member| !member.status.is_active());
+        down.map(|member| member.addr).collect()
     }
 
     pub(super) fn has_live_majority(&self) -> bool {

@@ -43,6 +43,11 @@ pub enum RenewalRefused {
     Untrusted,
     #[error("this agent has just started, and may not have met the voters: retry in ten seconds")]
     Starting,
+    #[error(
+        "the cloud still lists most voters as running, so this host may be the one that is cut off: \
+         restore the network or their agents, or stop their instances, and retry"
+    )]
+    StillRunning,
     #[error("no live host can take a seat: start one with --bootstrap-expect {0}")]
     NoHosts(usize),
 }

@@ -229,9 +229,9 @@ impl Seats {
         let unseated = self.entries.split_off(self.size);
 
         for voter in unseated.into_iter().filter(|entry| !entry.is_vacant) {
-            // A host that returns gets its old seat if that is still vacant, so that no two entries name it.
+            // A host that returns, even with a new agent, gets its old seat if that is vacant, so that no two entries name it.
             let vacant = self.entries.iter_mut().filter(|seat| seat.is_vacant);
-            match vacant.min_by_key(|seat| seat.holder != voter.holder) {
+            match vacant.min_by_key(|seat| (seat.holder != voter.holder, seat.ip != voter.ip)) {
                 Some(seat) => {
                     let ip = voter.ip.or(seat.ip);
                     *seat = Seat { ip, ..voter };

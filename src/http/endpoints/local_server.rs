@@ -14,6 +14,7 @@ use bytes::Bytes;
 use chronik_core::{
     bootstrap::{ClusterId, Decision, ServerId, ServerReport, Status},
     node::Epoch,
+    succession::digest,
 };
 
 use super::bootstrap::{cached_body, invalid_field, parse_field, to_api_bootstrap};
@@ -29,6 +30,9 @@ use crate::{
 };
 use last_report::LastReport;
 
+/// The report still counts meanwhile, so that the agents do not form a new cluster beside the data.
+const NO_CLUSTER_FOR_DATA: &str = "the server has data, but this agent knows no cluster yet: repeat the request, \
+                                   and if this persists, see \"If agents lose their state\" in own-server.md";
 const SERVER_BODY_HINT: &str = r#"send {"server_id":"…","has_state":false,"cluster_id":null}"#;
 
 fn index(snapshot: &Snapshot) -> u64 {
@@ -119,6 +123,9 @@ pub(crate) async fn handle_report(
     if is_unnamed {
         complete_unnamed_report(api, &mut request)?;
     }
+    if is_unnamed && request.has_state {
+        api.handle.peers.check_creation().await?;
+    }
     let named_cluster = request
         .cluster_id
         .as_deref()
@@ -138,6 +145,8 @@ pub(crate) async fn handle_report(
         unwritten: request.unwritten,
     };
 
+    let lacks_cluster = report.has_state && report.cluster_id.is_none();
+
     // This comes first, so that no concurrent request sees the new report in the agent's state and the old one here.
     api.shared
         .last_report
@@ -155,6 +164,12 @@ pub(crate) async fn handle_report(
         let detail = snapshot.explain(fault);
         return Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, detail));
     }
+    if is_unnamed && lacks_cluster {
+        return Err(Problem::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            NO_CLUSTER_FOR_DATA,
+        ));
+    }
 
     let bootstrap = Status {
         decision,
@@ -169,7 +184,7 @@ pub(crate) async fn handle_report(
     Ok((response, reporting_server))
 }
 
-/// Makes a report without a server id stand for the server on this host, in the cluster in which the host votes.
+/// Makes a report without a server id stand for the server on this host, in the cluster that this agent knows.
 fn complete_unnamed_report(api: &Api, request: &mut schema::ServerRequest) -> Result<(), Problem> {
     if api.shared.driver.is_some() {
         return Err(Problem::bad_request(format!(
@@ -178,15 +193,16 @@ fn complete_unnamed_report(api: &Api, request: &mut schema::ServerRequest) -> Re
     }
 
     let snapshot = api.handle.snapshot();
-    let me = snapshot.about.id;
+    let name = snapshot.myself().map_or("", |me| me.name.as_str());
     request.once = true;
+    // A later agent on this host derives the same id, and so inherits the seat and the ordinal together with the data.
     request.server_id = match &snapshot.founding.server {
         Some(last) => last.report.server_id.to_string(),
-        None => me.to_string(),
+        None => digest(&format!("{name} {}", snapshot.about.advertised)),
     };
 
     let cluster = snapshot.founding.cluster.as_ref();
-    if let Some(cluster) = cluster.filter(|cluster| request.has_state && cluster.has_voter(me)) {
+    if let Some(cluster) = cluster.filter(|_| request.has_state) {
         request
             .cluster_id
             .get_or_insert_with(|| cluster.id.to_string());

@@ -165,16 +165,21 @@ fn missing_creator(cause: &MissingCreator) -> Problem {
         }
     };
     problem.with_fix(
-        "a server that has data must report it to PUT /v1/server; if none has any, run \
-         `chronik-agent bootstrap create` on one host that holds a seat",
+        "a server that has data must report it to PUT /v1/server; if none has any, and none is \
+         creating it, run `chronik-agent bootstrap create` on one host that holds a seat",
     )
 }
 
-/// Returns a problem if the list is shorter than it should be.
+/// Returns a problem if the list is shorter than it should be, or cannot change although the servers have a quorum.
 pub(super) fn vacancy(situation: &Situation<'_>) -> Option<Problem> {
     let facts = situation.facts;
     let cluster = facts.cluster_of_agents()?;
     let target = facts.voter_list.target_size;
+    if facts.voter_list.lacks_majority {
+        let message = "most voters have new agents, so no seat can move";
+        let fix = "run `chronik-agent voters renew` on any one host, which keeps the cluster and its data";
+        return Some(Problem::new(Code::BelowTarget, None, message).with_fix(fix));
+    }
     if cluster.voters.len() >= target {
         return None;
     }

@@ -28,7 +28,8 @@ pub(super) async fn run(args: RenewArgs, output: &mut Output<'_>) -> Result<Outc
     writeln!(
         output.err,
         "If most voters are out of reach, this gives their seats to the waiting hosts. The cluster \
-         id and all data stay. If those voters are only cut off, there will be two quorums."
+         id and all data stay. If those voters are only cut off, there will be two quorums. One that \
+         returns later is a new member."
     )?;
     if !ask_confirmation(args.yes, output)? {
         return Ok(Outcome::Failed);

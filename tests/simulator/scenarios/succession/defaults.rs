@@ -249,7 +249,7 @@ pub(super) fn confirm_termination(group: &mut Group, host: HostIndex) {
     });
 }
 
-fn list_only_running_hosts(group: &mut Group) {
+pub(super) fn list_only_running_hosts(group: &mut Group) {
     let Cluster { world, hosts, .. } = &mut group.cluster;
     let seeds: Vec<_> = hosts.iter().copied().map(Simulation::addr_of).collect();
     for host in hosts {

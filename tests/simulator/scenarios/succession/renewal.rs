@@ -2,10 +2,14 @@
 
 use std::time::Duration;
 
-use chronik_core::succession::Participation;
+use chronik_core::succession::{Participation, RenewalRefused};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
-use super::{Cluster, Encryption, FOUNDERS, SECOND, defaults::confirm_termination, group::Group};
+use super::{
+    Cluster, Encryption, FOUNDERS, SECOND,
+    defaults::{confirm_termination, list_only_running_hosts},
+    group::Group,
+};
 use crate::{support::seed_count, world::HostIndex};
 
 #[test]
@@ -23,6 +27,7 @@ fn command_has_the_same_result_on_any_hosts_in_any_order() {
         let cluster_id = group.cluster_id_on(FOUNDERS[0]);
         group.launch(lost + 1);
         group.terminate(&FOUNDERS[..lost]);
+        list_only_running_hosts(&mut group);
         group.run_for(30 * SECOND);
 
         // Some commands come before the host has heard of the previous one.
@@ -52,6 +57,7 @@ fn command_has_the_same_result_on_any_hosts_in_any_order() {
 fn last_voter_gets_new_peers_that_start_after_the_command() {
     let mut group = Group::of(Cluster::start(0, Encryption::Off, Participation::Voter));
     group.terminate(&FOUNDERS[1..]);
+    list_only_running_hosts(&mut group);
     group.run_for(60 * SECOND);
 
     assert!(renew(&mut group, FOUNDERS[0]));
@@ -72,6 +78,22 @@ fn command_changes_nothing_while_most_voters_are_alive() {
     group.run_for(10 * SECOND);
 
     assert_eq!(group.cluster.voters_of(spare), voters);
+}
+
+#[test]
+fn host_that_is_cut_off_cannot_unseat_voters_that_the_cloud_lists() {
+    let mut group = Group::of(Cluster::start(0, Encryption::Off, Participation::Voter));
+    let spare = group.launch(1)[0];
+    group.cluster.world.cut(&[spare], &FOUNDERS);
+
+    // At first, gossip still lists the voters as alive.
+    for _ in 0..4 {
+        group.run_for(15 * SECOND);
+
+        let world = &mut group.cluster.world;
+        let result = world.drive_machine(spare, |machine, now| machine.renew_voters(now));
+        assert_eq!(result, Err(RenewalRefused::StillRunning));
+    }
 }
 
 fn renew(group: &mut Group, host: HostIndex) -> bool {

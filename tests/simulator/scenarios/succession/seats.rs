@@ -240,6 +240,108 @@ enum Data {
     Absent,
 }
 
+/// The creator is cut off between its two calls, and an operator names another.
+#[test]
+fn deposed_creator_may_not_go_on() {
+    let mut group = default_group(0);
+    let [deposed, successor, third] = FOUNDERS;
+    assert!(creates(&mut group, deposed));
+    assert_eq!(check_creation(&mut group, deposed), Ok(()));
+
+    group.cluster.world.cut(&[deposed], &[successor, third]);
+    group.run_for(40 * SECOND);
+    order_creation(&mut group, successor).unwrap();
+    group.run_for(3 * SECOND);
+    assert!(creates(&mut group, successor));
+    assert_eq!(check_creation(&mut group, successor), Ok(()));
+    report(&mut group, successor, Data::Present);
+
+    let refusal = Err(NoPeers::NoLongerCreator);
+    assert_eq!(check_creation(&mut group, deposed), refusal);
+    group.cluster.world.heal();
+    group.run_for(40 * SECOND);
+    assert_eq!(check_creation(&mut group, deposed), refusal);
+
+    assert!(!creates(&mut group, deposed));
+    assert_eq!(check_creation(&mut group, deposed), Ok(()));
+}
+
+/// The server reports late, and a spare waits. An earlier move of the seat would make that server a stranger.
+#[test]
+fn server_that_outlives_its_agent_keeps_its_seat_and_ordinal() {
+    let mut group = group_with_running_servers();
+    let host = FOUNDERS[2];
+    group.launch(1);
+    let before = look(&mut group, host).unwrap();
+
+    reinstall_agents(&mut group, &[host]);
+    group.run_for(60 * SECOND);
+    report_data_of(&mut group, host, &before);
+
+    group.assert_reaches_full_quorum();
+    assert_eq!(look(&mut group, host).unwrap().peers, before.peers);
+    assert_eq!(look(&mut group, FOUNDERS[0]).unwrap().peers, before.peers);
+}
+
+#[test]
+fn empty_server_beside_a_new_agent_gets_the_seat_with_a_new_ordinal() {
+    let mut group = group_with_running_servers();
+    let host = FOUNDERS[2];
+    let before = look(&mut group, host).unwrap();
+
+    reinstall_agents(&mut group, &[host]);
+    assert!(!creates(&mut group, host));
+
+    let after = look(&mut group, host).unwrap();
+    assert_eq!((after.seat, after.ordinal), (before.seat, 4));
+}
+
+#[test]
+fn servers_that_outlive_most_agents_keep_their_peers_through_a_new_list() {
+    let mut group = group_with_running_servers();
+    group.launch(1);
+    let before = look(&mut group, FOUNDERS[0]).unwrap();
+
+    reinstall_agents(&mut group, &FOUNDERS[1..]);
+    group.run_for(30 * SECOND);
+    for host in &FOUNDERS[1..] {
+        report_data_of(&mut group, *host, &before);
+    }
+    for host in FOUNDERS {
+        assert_eq!(look(&mut group, host).unwrap().peers, before.peers);
+    }
+
+    let world = &mut group.cluster.world;
+    let renewed = world.drive_machine(FOUNDERS[0], |machine, now| machine.renew_voters(now));
+    assert_eq!(renewed, Ok(true));
+
+    group.assert_reaches_full_quorum();
+    for host in FOUNDERS {
+        assert_eq!(look(&mut group, host).unwrap().peers, before.peers);
+    }
+}
+
+fn reinstall_agents(group: &mut Group, hosts: &[HostIndex]) {
+    group.power_off(hosts);
+    for host in hosts {
+        group.cluster.world.wipe(*host);
+        group.power_on(*host);
+    }
+}
+
+fn report_data_of(group: &mut Group, host: HostIndex, answer: &Peers) {
+    let report = ServerReport {
+        has_state: true,
+        once: true,
+        cluster_id: Some(answer.cluster_id),
+        ..ServerReport::blank(format!("server-{host}").try_into().unwrap())
+    };
+
+    let world = &mut group.cluster.world;
+    world.drive_machine(host, |machine, now| machine.server_attests(report, now));
+    group.run_for(2 * SECOND);
+}
+
 fn default_group(seed: u64) -> Group {
     Group::of(Cluster::start(seed, Encryption::Off, Participation::Voter))
 }
@@ -316,6 +418,11 @@ fn report(group: &mut Group, host: HostIndex, data: Data) {
     let world = &mut group.cluster.world;
     world.drive_machine(host, |machine, now| machine.server_attests(report, now));
     group.run_for(2 * SECOND);
+}
+
+fn check_creation(group: &mut Group, host: HostIndex) -> Result<(), NoPeers> {
+    let world = &mut group.cluster.world;
+    world.drive_machine(host, |machine, now| machine.check_creation(now))
 }
 
 fn order_creation(group: &mut Group, host: HostIndex) -> Result<(), CreatorRefused> {
