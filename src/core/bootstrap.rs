@@ -46,8 +46,12 @@ use crate::{
     signing::NodeKey,
 };
 use decision::{
-    DecisionOutcome, all_founders_empty_check::EmptyDataCheck, expired_history::AbsenceCheck,
-    inputs::DecisionInputs, rollback_guard::RollbackGuard,
+    DecisionOutcome,
+    all_founders_empty_check::EmptyDataCheck,
+    expired_history::AbsenceCheck,
+    inputs::DecisionInputs,
+    moved_data::{self, MovedData},
+    rollback_guard::RollbackGuard,
 };
 use expiry::Expiry;
 use paxos::instance::PaxosInstance;
@@ -565,6 +569,46 @@ impl Bootstrap {
             self.finish_input(now);
         }
         has_changed
+    }
+
+    /// Returns the agents whose hosts must have stopped before the local data takes its voter's place, each with true if
+    /// this host has that voter's endpoints.
+    pub(crate) fn former_agents(&self) -> Vec<(NodeId, bool)> {
+        let Some(cluster) = self.cluster() else {
+            return Vec::new();
+        };
+        // The decision follows the saved record, so the agents are needed until the claim is on disk.
+        MovedData::find(cluster, self.outbox.record(), &self.inputs)
+            .map(|moved| moved.former_agents(&self.inputs))
+            .unwrap_or_default()
+    }
+
+    /// Takes those of the [`Self::former_agents`] whose hosts have stopped. Returns true if they have changed.
+    pub(crate) fn set_stopped_agents(&mut self, agents: BTreeSet<NodeId>, now: Instant) -> bool {
+        let has_changed = self.inputs.set_stopped_agents(agents);
+        if has_changed {
+            self.finish_input(now);
+        }
+        has_changed
+    }
+
+    /// Claims the local data as if all its former hosts had stopped. Returns false if no data waits for that, or if it is
+    /// outdated, or if an agent on such a host is alive.
+    pub(crate) fn declare_data_moved(&mut self, now: Instant) -> bool {
+        let agents = BTreeSet::from_iter(self.former_agents().into_iter().map(|(id, _)| id));
+        if agents.is_empty() {
+            return false;
+        }
+
+        self.set_stopped_agents(agents, now);
+        let is_claimed = self.cluster().is_some_and(|cluster| {
+            moved_data::is_claimed(cluster, self.paxos.record(), &self.inputs)
+        });
+        // A refused command must not take effect later.
+        if !is_claimed {
+            self.set_stopped_agents(BTreeSet::new(), now);
+        }
+        is_claimed
     }
 
     /// Returns [`Self::cluster`] with the successors, if there are any, in place of the initial members.

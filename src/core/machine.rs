@@ -3,6 +3,7 @@
 
 mod change_urgency;
 mod follower_summary;
+mod former_host;
 #[cfg(test)]
 mod model_check;
 mod own_tags;
@@ -25,8 +26,6 @@ use std::{
 use bytes::Bytes;
 use rand::{SeedableRng as _, rngs::StdRng};
 
-#[doc(hidden)]
-pub use self::own_tags::LAST_ZONE_TAG;
 use self::{
     change_urgency::MAX_EAGERLY_REFRESHED_MEMBERS,
     follower_summary::FollowerSummary,
@@ -36,6 +35,8 @@ use self::{
     refresh_schedule::{RefreshReason, RefreshTracker},
     server_liveness::LocalServerTracker,
 };
+#[doc(hidden)]
+pub use self::{former_host::FormerHost, own_tags::LAST_ZONE_TAG};
 pub use self::{
     peer_view::{Seed, zone_of},
     persist::Save,

@@ -1,5 +1,7 @@
 //! Carries the requests about the seats to the event loop.
 
+use std::convert::Infallible;
+
 use chronik_core::{
     bootstrap::DataLoss,
     succession::{Asker, CreatorRefused, NoPeers, Peers, RenewalRefused},
@@ -25,6 +27,8 @@ pub(crate) enum PeersRequest {
     },
     /// An operator's command to give the seats of a lost majority to the waiting hosts.
     RenewVoters { reply: Reply<bool, RenewalRefused> },
+    /// An operator's word that the former host of the local data no longer runs it.
+    DeclareDataMoved { reply: Reply<bool, Infallible> },
 }
 
 /// The API's end of the channel. It is unconnected in a handle that an embedder has created.
@@ -59,6 +63,12 @@ impl PeersLink {
     /// Returns true if this agent has started a new list of voters, and false if most voters are alive.
     pub(crate) async fn renew_voters(&self) -> Result<bool, HandleError<RenewalRefused>> {
         self.send(|reply| PeersRequest::RenewVoters { reply }).await
+    }
+
+    /// Returns true if the local data has waited for this, and now takes its voter's place.
+    pub(crate) async fn declare_data_moved(&self) -> Result<bool, HandleError<Infallible>> {
+        self.send(|reply| PeersRequest::DeclareDataMoved { reply })
+            .await
     }
 
     async fn send<T, R>(

@@ -31,5 +31,8 @@ pub(super) fn handle_request(
             let renewed = machine.renew_voters(now).map_err(HandleError::Refused);
             replies.reply_after_iteration(reply, renewed);
         }
+        PeersRequest::DeclareDataMoved { reply } => {
+            replies.reply_after_write(reply, Ok(machine.declare_data_moved(now)));
+        }
     }
 }

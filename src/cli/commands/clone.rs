@@ -34,7 +34,7 @@ enum CloneSubcommand {
     Detach(ActionFlags),
     /// Move this copy's data aside, and join the cluster at the seeds as a new node
     Rejoin(ActionFlags),
-    /// Declare that the state was moved, and continue as the same node
+    /// Declare that the state or the data was moved, and continue as the same member
     Resume {
         #[command(flatten)]
         flags: ActionFlags,

@@ -697,7 +697,7 @@ fn refusal_states_cause_and_fix() {
     assert!(refused(|agent| agent.is_proven = false).contains("has not proven"));
     assert!(
         refused(|agent| agent.server = AgentServerState::Begun)
-            .contains("move its data directory aside")
+            .contains("says whether the data must stay")
     );
     let mut learner = look(ETCD, 3, 0);
     add(&mut learner, 3, false, ObservedHealth::CaughtUp);

@@ -221,8 +221,8 @@ impl MembershipWaitReason {
                 "nothing to do; --voters sets the target number of voters".to_owned()
             }
             Self::RemovedVoter => {
-                "move its data directory aside, unless `exec` does so automatically; it then joins \
-                 as a new member"
+                // Only the server's own agent knows whether the data is that of a listed member.
+                "run `chronik-agent status` on its host, which says whether the data must stay"
                     .to_owned()
             }
             Self::ServerUnknown => {

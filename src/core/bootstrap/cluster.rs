@@ -90,6 +90,12 @@ impl Voter {
         }
     }
 
+    /// Returns true if this voter has endpoints, and all of them are among `endpoints`.
+    pub(super) fn is_at(&self, endpoints: &Endpoints) -> bool {
+        let is_advertised = |(name, address)| endpoints.get(name) == Some(address);
+        !self.endpoints.is_empty() && self.endpoints.iter().all(is_advertised)
+    }
+
     /// Returns true if this voter is the server of the agent `id`, which advertises `endpoints`.
     pub fn is(&self, id: NodeId, endpoints: &Endpoints) -> bool {
         match self.id {

@@ -8,6 +8,7 @@ pub(crate) mod data_identity;
 pub(crate) mod expired_history;
 pub(crate) mod inputs;
 pub(crate) mod instruction;
+pub(crate) mod moved_data;
 pub(crate) mod reason;
 pub(crate) mod recovery;
 mod replaced_founders;
@@ -35,6 +36,7 @@ use crate::node::NodeId;
 use admission_status::AdmissionDelay;
 use inputs::DecisionInputs;
 use instruction::{Conflict, Decision, Group, LocalServerRole};
+use moved_data::MovedData;
 use reason::{
     Reason,
     list_format::{DisplayList, Founders, UnmatchedVoters},
@@ -312,11 +314,15 @@ impl DecisionContext<'_> {
         // If another live agent's server has the same id, the data was probably copied. This node gives way unless it
         // is an initial member or a voter.
         let server = self.inputs.server_with_data()?;
-        let other_agent = self.other_holder(cluster, &server.server_id, group)?;
-        Some(Reason::ServerIdTaken {
-            server_id: server.server_id.clone(),
-            by: self.inputs.name_of(other_agent),
-        })
+        if let Some(other_agent) = self.other_holder(cluster, &server.server_id, group) {
+            return Some(Reason::ServerIdTaken {
+                server_id: server.server_id.clone(),
+                by: self.inputs.name_of(other_agent),
+            });
+        }
+
+        let moved = MovedData::find(cluster, self.saved, self.inputs)?;
+        Some(moved.wait_reason(self.inputs))
     }
 
     /// Returns the reason to wait if the local server has data of a cluster other than `cluster`, or may have data of one
@@ -537,7 +543,14 @@ impl DecisionContext<'_> {
             inputs.config().entry != ServerJoinMethod::Free
         };
         if let Some(reason) = self.admission_wait_reason(cluster.id, needs_confirmation) {
-            return wait_for(reason);
+            // The leader's agent finds a server by its agent's claim. Data without one may be a listed member's.
+            if !holds_data || was_voter || moved_data::is_claimed(cluster, saved, inputs) {
+                return wait_for(reason);
+            }
+            // A server that adds itself needs no word from that agent, if the check below recognises its data.
+            if inputs.config().entry != ServerJoinMethod::ByItself {
+                return wait_for(Reason::ServerHoldsData);
+            }
         }
 
         // If nothing links the data to this cluster, joining could discard it or merge two clusters.

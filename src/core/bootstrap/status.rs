@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
     cluster::initial_config::ClusterId,
-    cluster::{Cluster, server_id::ServerId},
+    cluster::{Cluster, Voter, server_id::ServerId},
     decision::{instruction::Decision, reason::Reason},
     operator::{directive::DirectiveSummary, override_proposal::OverrideProposal},
     paxos::certificate::Certificate,
@@ -76,6 +76,14 @@ impl Status {
                 .reasons()
                 .contains(&Reason::ClusterGivenUp { cluster_id: *id })
         })
+    }
+
+    /// Returns the voter whose data the local server has, if its agent is another than `me`.
+    #[doc(hidden)]
+    pub fn other_voter_with_local_data(&self, me: NodeId) -> Option<&Voter> {
+        let holder = *self.holders.get(&self.server.as_ref()?.report.server_id)?;
+        let mut voters = self.cluster.as_ref()?.voters.iter();
+        voters.find(|voter| holder != me && voter.id == Some(holder))
     }
 
     /// Returns the decision for the server `asker`. It must wait if a different server is already running with this

@@ -6,6 +6,7 @@ mod clusters;
 mod data_identity;
 mod directives;
 mod forgery;
+mod moved_data;
 mod overrides;
 mod persistence;
 mod recovery;

@@ -6,6 +6,7 @@ use super::{
     Machine,
     change_urgency::{Evaluation, Urgency},
     follower_summary::FollowerSummary,
+    former_host,
     peer_view::{contact, may_vote},
     rpc_dispatch,
     voter_succession::Surroundings,
@@ -495,8 +496,21 @@ impl Machine {
         }
     }
 
+    /// Gives the local data its voter's place, on an operator's word that its former host no longer runs it. Returns
+    /// false unless the data waits for that.
+    #[doc(hidden)]
+    pub fn declare_data_moved(&mut self, now: Instant) -> bool {
+        self.bootstrap().declare_data_moved(now)
+    }
+
     /// Recomputes the bootstrap status and the quorum for API readers, and tells gossip who the voters are.
     pub(super) fn refresh(&mut self, now: Instant) {
+        let stopped =
+            former_host::stopped_agents(&self.bootstrap, self.gossip.me().id, &self.membership);
+        if self.bootstrap.set_stopped_agents(stopped, now) {
+            self.refresh_tracker.mark_outdated();
+        }
+
         let server = self.server.status(now);
         let certificate = self.shared_certificate();
         // Every reader sees the voters that the succession has chosen, unless a server has reported its own.

@@ -19,6 +19,7 @@ use crate::{
         },
         state::Api,
     },
+    storage::location::request::{CloneAction, CloneRequest},
 };
 
 const BODY_HINT: &str = r#"send {"action":"detach"}"#;
@@ -29,22 +30,27 @@ pub(crate) async fn post(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
-    let request = read_json(&headers, body, BODY_HINT).await?;
+    let request: CloneRequest = read_json(&headers, body, BODY_HINT).await?;
     // An agent whose state may be a copy of another host's is in quarantine: its server waits, and a task takes these
     // requests. Any other agent has no such task.
     let quarantine = api.handle.quarantine.borrow().clone();
-    let Some(quarantine) = quarantine else {
-        return Err(Problem::conflict(&"this agent's state is not a copy"));
-    };
-
-    let (reply, outcome) = oneshot::channel();
-    quarantine
-        .requests
-        .send((request, reply))
-        .await
-        .map_err(|_| Stopped)?;
-    let outcome = outcome.await.map_err(|_| Stopped)?;
-    outcome.map_err(|refusal| Problem::conflict(&refusal))?;
+    if let Some(quarantine) = quarantine {
+        let (reply, outcome) = oneshot::channel();
+        quarantine
+            .requests
+            .send((request, reply))
+            .await
+            .map_err(|_| Stopped)?;
+        let outcome = outcome.await.map_err(|_| Stopped)?;
+        outcome.map_err(|refusal| Problem::conflict(&refusal))?;
+    } else {
+        // The server's data may have moved without the agent's state.
+        let resumes_data =
+            request.action == CloneAction::Resume && api.handle.peers.declare_data_moved().await?;
+        if !resumes_data {
+            return Err(Problem::conflict(&"this agent's state is not a copy"));
+        }
+    }
 
     let snapshot = api.handle.snapshot();
     let response = to_api_bootstrap(&snapshot.founding, &snapshot);

@@ -131,6 +131,10 @@ pub(crate) fn local(api: &Api, snapshot: &Snapshot) -> Local {
         is_in_maintenance: window_endpoint::status(api, snapshot).active,
         is_kept_out: can_be_kept_out
             && (removal_record::is_in_effect(config) || is_removal_unrecorded),
+        is_of_other_voter: snapshot
+            .founding
+            .other_voter_with_local_data(snapshot.about.id)
+            .is_some(),
         has_diverged: position.is_some_and(Position::has_diverged),
         may_be_running: operator.repair.get().server_health.state != LocalServerState::Down,
         is_unreadable: operator.launch.host().is_data_unreadable(now()),

@@ -1,7 +1,10 @@
 //! Checks the table together with the volume record, the resume guard and the old-data rule, in every order of mounts,
 //! damage, removals, partitions and restarts on one of three hosts. Its server erases old data if it starts on it.
+//! Its volume may also move, or be copied, to a host whose agent has no state.
 
 use std::{collections::BTreeMap, path::Path};
+
+use chronik_core::{machine::FormerHost, succession::Departure};
 
 use super::{
     Check, Data, Disk, Facts, Instruction, ObstacleKind, Permission, decide,
@@ -16,6 +19,21 @@ const UNMOUNTED: usize = 0;
 const MAX_SERVERS: u8 = 3;
 
 type Mutant = fn(&mut Facts);
+/// Changes what the agent knows about data that has come from another host.
+type MoveMutant = fn(&mut FormerHost, &mut Local);
+
+/// The host from which the data has come, while the cluster still lists the member under that host's agent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+enum Origin {
+    /// Only its agent is out of reach.
+    Silent,
+    ShuttingDown,
+    /// Its server runs on under a new agent.
+    NewAgent,
+    Terminated,
+    /// It ran the server again after the copy was made, and is terminated.
+    Ahead,
+}
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 enum Access {
@@ -40,11 +58,12 @@ struct Host {
     is_cut_off: bool,
     is_agent_new: bool,
     is_kept_out: bool,
+    origin: Option<Origin>,
 }
 
 #[test]
 fn data_is_never_endangered_and_an_intact_member_starts() {
-    assert_eq!(violation(|_| {}), None);
+    assert_eq!(violation(|_| {}, |_, _| {}), None);
 }
 
 #[test]
@@ -82,11 +101,58 @@ fn every_mutant_is_caught() {
     ];
     for (number, (mutant, expected)) in mutants.into_iter().enumerate() {
         assert_eq!(
-            violation(mutant).map(|(what, _)| what),
+            violation(mutant, |_, _| {}).map(|(what, _)| what),
             Some(expected),
             "mutant {number}"
         );
     }
+}
+
+#[test]
+fn every_mutant_for_moved_data_is_caught() {
+    let mutants: [(MoveMutant, &str); 5] = [
+        (
+            |_, local| local.is_of_other_voter = false,
+            "moves data that must stay",
+        ),
+        (
+            |host, _| host.departure = None,
+            "keeps an intact member down",
+        ),
+        (
+            |host, _| host.departure = host.departure.or(Some(Departure::Terminated)),
+            "runs beside its original",
+        ),
+        (
+            |host, _| host.departure = host.departure.and(Some(Departure::Terminated)),
+            "runs beside its original",
+        ),
+        (
+            |host, _| host.may_have_server = false,
+            "runs beside its original",
+        ),
+    ];
+    for (number, (mutant, expected)) in mutants.into_iter().enumerate() {
+        let found = violation(|_| {}, mutant).map(|(what, _)| what);
+        assert_eq!(found, Some(expected), "mutant {number}");
+    }
+}
+
+/// Up to release 0.8.0, data counted as a removed server's if the leader did not list its new agent.
+#[test]
+fn judging_moved_data_by_its_agent_is_caught() {
+    let found = violation(
+        |it| {
+            if it.permission == Some(Permission::Withheld) {
+                it.permission = Some(Permission::DataIsOld);
+            }
+        },
+        |_, local| local.is_of_other_voter = false,
+    );
+
+    let (what, trace) = found.unwrap();
+    assert_eq!(what, "moves data that must stay");
+    assert!(trace.contains(&"move"), "{trace:?}");
 }
 
 fn ignore_refusal(facts: &mut Facts, kind: ObstacleKind) {
@@ -96,7 +162,7 @@ fn ignore_refusal(facts: &mut Facts, kind: ObstacleKind) {
         .for_each(|disk| drop(disk.refusal.take_if(|it| it.kind == kind)));
 }
 
-fn violation(mutant: Mutant) -> Option<(&'static str, Vec<&'static str>)> {
+fn violation(mutant: Mutant, move_mutant: MoveMutant) -> Option<(&'static str, Vec<&'static str>)> {
     let mut first = Host {
         mounted: 1,
         ..Host::default()
@@ -104,7 +170,7 @@ fn violation(mutant: Mutant) -> Option<(&'static str, Vec<&'static str>)> {
     first.start();
     let mut search = StateSearch::new(first);
     while let Some(host) = search.pop() {
-        let launched = match host.clone().launch(mutant) {
+        let launched = match host.clone().launch(mutant, move_mutant) {
             Ok(launched) => launched,
             Err(what) => return Some((what, search.trace())),
         };
@@ -177,10 +243,13 @@ fn violation(mutant: Mutant) -> Option<(&'static str, Vec<&'static str>)> {
         ];
         for (step, mut next) in steps
             .into_iter()
+            .chain(host.moves())
             .filter(|(_, next)| next.servers <= MAX_SERVERS)
         {
             if next.is_informed() {
                 next.is_listed = next.member.is_some();
+                // A new agent claims data that no voter has.
+                next.origin = next.origin.filter(|_| next.is_listed);
             }
             search.push(next, step);
         }
@@ -189,10 +258,63 @@ fn violation(mutant: Mutant) -> Option<(&'static str, Vec<&'static str>)> {
 }
 
 impl Host {
-    fn launch(mut self, mutant: Mutant) -> Result<Self, &'static str> {
+    /// Returns the steps that bring the first server's volume to a new host, and those of the host that it has left.
+    fn moves(&self) -> Vec<(&'static str, Self)> {
+        let with = |origin| Self {
+            origin: Some(origin),
+            ..self.clone()
+        };
+        match self.origin {
+            None if self.member == Some(1)
+                && self.volumes == [None, Some(1), None]
+                && self.mounted == 1 =>
+            {
+                // The volume record stays, because the resume guard protects only a server that has started on its host.
+                let moved = Self {
+                    is_agent_new: true,
+                    ..with(Origin::Silent)
+                };
+                vec![("move", moved)]
+            }
+            Some(Origin::Silent) => vec![
+                ("origin shuts down", with(Origin::ShuttingDown)),
+                ("origin gets a new agent", with(Origin::NewAgent)),
+                ("origin gets ahead", with(Origin::Ahead)),
+            ],
+            Some(Origin::ShuttingDown) => vec![("origin ends", with(Origin::Terminated))],
+            None | Some(Origin::NewAgent | Origin::Terminated | Origin::Ahead) => Vec::new(),
+        }
+    }
+
+    /// Returns what the agent knows about the data's former host, and about its own.
+    fn knowledge(&self, mutant: MoveMutant) -> (FormerHost, Local) {
+        let departure = match self.origin {
+            None | Some(Origin::Silent) => None,
+            Some(Origin::ShuttingDown) => Some(Departure::ShuttingDown),
+            Some(Origin::NewAgent) => Some(Departure::NewAgent),
+            Some(Origin::Terminated | Origin::Ahead) => Some(Departure::Terminated),
+        };
+        let mut former = FormerHost {
+            departure,
+            is_in_cloud: true,
+            has_same_endpoints: false,
+            may_have_server: self.origin == Some(Origin::NewAgent),
+        };
+        let mut local = Local {
+            is_kept_out: self.is_kept_out,
+            is_of_other_voter: self.origin.is_some(),
+            ..Local::default()
+        };
+        mutant(&mut former, &mut local);
+        (former, local)
+    }
+
+    fn launch(mut self, mutant: Mutant, move_mutant: MoveMutant) -> Result<Self, &'static str> {
         let (data, mut facts) = (self.volumes[self.mounted], Facts::default());
         let is_member = data.is_some() && data == self.member;
-        let is_intact = is_member && self.access == Access::Readable;
+        let is_intact =
+            is_member && self.access == Access::Readable && self.origin != Some(Origin::Ahead);
+        let may_run_elsewhere = self.origin.is_some_and(|it| it != Origin::Terminated);
         let must_stay =
             is_member || self.is_cut_off || self.is_kept_out || self.access == Access::Denied;
         loop {
@@ -202,25 +324,31 @@ impl Host {
                     return Err("uses the hidden directory");
                 }
                 Instruction::Check(check) => {
-                    self.check(check, &mut facts);
+                    self.check(check, &mut facts, move_mutant);
                     continue;
                 }
                 Instruction::Start if data.is_some() && !is_intact => {
                     return Err("starts on unusable data");
                 }
+                Instruction::Start if is_member && may_run_elsewhere => {
+                    return Err("runs beside its original");
+                }
                 Instruction::Start => self.start(),
                 Instruction::StartFromRecord => return Err("bypasses a working agent"),
                 Instruction::MoveAside(_) if must_stay => return Err("moves data that must stay"),
                 Instruction::MoveAside(_) => self.volumes[self.mounted] = None,
-                _ if is_intact && self.is_informed() => return Err("keeps an intact member down"),
+                _ if is_intact && self.is_informed() && !may_run_elsewhere => {
+                    return Err("keeps an intact member down");
+                }
                 Instruction::AwaitDecision | Instruction::Wait(_) | Instruction::Fail => {}
             }
             return Ok(self);
         }
     }
 
-    fn check(&self, check: Check, facts: &mut Facts) {
+    fn check(&self, check: Check, facts: &mut Facts, move_mutant: MoveMutant) {
         let data = self.volumes[self.mounted];
+        let (former, local) = self.knowledge(move_mutant);
         match check {
             Check::Disk => {
                 let resume = |id: u8| Resume {
@@ -246,6 +374,12 @@ impl Host {
             }
             Check::Permission => {
                 facts.permission = Some(match data {
+                    Some(_) if self.origin == Some(Origin::Ahead) => Permission::DataIsOld,
+                    Some(_)
+                        if self.origin.is_some() && !(self.is_listed && former.has_stopped()) =>
+                    {
+                        Permission::Withheld
+                    }
                     Some(_) if self.is_listed => Permission::Resume,
                     Some(_) => Permission::DataIsOld,
                     None if self.member.is_none() && self.is_informed() => Permission::Start,
@@ -256,7 +390,8 @@ impl Host {
                 let leader = (!self.is_cut_off).then(|| LeaderEvidence {
                     name: String::new(),
                     is_same_cluster: true,
-                    lists_server: self.member.is_some(),
+                    // The leader is asked about this host's agent.
+                    lists_server: self.member.is_some() && self.origin.is_none(),
                     applied: None,
                 });
                 let running = vec![String::new(); if self.is_cut_off { 0 } else { 2 }];
@@ -265,10 +400,6 @@ impl Host {
                     leader,
                     voters: 3,
                     running,
-                };
-                let local = Local {
-                    is_kept_out: self.is_kept_out,
-                    ..Local::default()
                 };
                 facts.old_data = Some(local.veto(false).map_or_else(|| evidence.check(), Err));
             }
@@ -288,7 +419,7 @@ impl Host {
         let has_data = self.volumes[self.mounted].is_some();
         self.servers += u8::from(!has_data);
         let id = *self.volumes[self.mounted].get_or_insert(self.servers);
-        (self.member, self.is_listed) = (Some(id), true);
+        (self.member, self.is_listed, self.origin) = (Some(id), true, None);
         self.record =
             self.record
                 .after_start(&self.dirs(), Some("8:0"), Some((id.to_string(), has_data)));

@@ -24,6 +24,8 @@ pub struct Local {
     pub is_in_maintenance: bool,
     /// True if the server was removed on request while it was running.
     pub is_kept_out: bool,
+    /// True if the data is that of a voter with another agent, about which the leader is not asked.
+    pub is_of_other_voter: bool,
     /// True if the data may have acknowledged writes that the recovered cluster lacks.
     pub has_diverged: bool,
     /// True if the installed server could not join again, because of its version.
@@ -139,6 +141,8 @@ impl Local {
     pub(super) fn veto(self, has_state_fault: bool) -> Option<Obstacle> {
         let obstacle = if self.has_diverged {
             Refused.because("it may have acknowledged writes that the recovered cluster lacks")
+        } else if self.is_of_other_voter {
+            Delayed.because("it is that of a voter that the cluster still lists")
         } else if self.is_incompatible {
             Refused.because("the cluster does not accept the installed server's version")
         } else if self.lacks_key {

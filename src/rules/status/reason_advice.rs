@@ -76,6 +76,13 @@ impl<'a> ReasonContext<'a> {
             reason,
             Reason::ServerStateOld { .. } | Reason::ServerBehind { .. }
         );
+        if is_outdated && let Some(voter) = self.bootstrap.other_voter_with_local_data(self.me) {
+            return Some(format!(
+                "keep this copy while {voter} is a voter, and mount its latest volume instead; if \
+                 that is lost, run `chronik-agent status` on another voter's host, which says how \
+                 {voter} is replaced"
+            ));
+        }
         if is_outdated && self.affects_all_voters(reason) {
             // If `exec` cannot read the data, it detects a rollback by counting the server's starts in that file.
             let step = if self.has_readable_data == Some(true) {
@@ -170,6 +177,15 @@ impl<'a> ReasonContext<'a> {
                 "if this persists, check that the voters' agents have --server"
             }
             Reason::NoSeeds if self.has_providers => "make the provider list the other hosts",
+            // Some servers know a member only by its name or address, so its data is not recognised elsewhere.
+            Reason::ServerHoldsData
+                if self.has_driver()
+                    && !self.quorum.missing.is_empty()
+                    && self.bootstrap.cluster.is_some() =>
+            {
+                "keep this data while a voter is missing; if it is that voter's, give this host \
+                 the voter's name and address, or replace the voter with an empty host"
+            }
             // The local server has data, but has not said which cluster that belongs to.
             Reason::ServerHoldsData if self.bootstrap.cluster.is_some() => {
                 "send its cluster_id with PUT /v1/server; if it belongs to another cluster, move \

@@ -320,6 +320,8 @@ fn coverage_table() -> Vec<(&'static str, MessageCoverage)> {
             Informational,
         ),
         ("Run `chronik-agent status` for the fix", Informational),
+        ("which says whether the data must stay", Informational),
+        ("keep this copy while {voter} is a voter", Informational),
         ("start {voter}, or replace it with", replaced()),
         (
             "on another voter's host, which says how {me} is replaced",

@@ -62,8 +62,7 @@ pub(crate) struct DecisionInputs {
     is_empty_since_removal: bool,
     /// The request that the local server recover the cluster as its only voter.
     recovery: Option<PendingRecovery>,
-    /// The voters of this cluster, if it has no server and its agents have changed them.
-    successors: Option<Successors>,
+    turnover: HostTurnover,
     storage: StorageHealth,
 }
 
@@ -74,6 +73,15 @@ struct ServerDissent {
     misreported: Option<ClusterId>,
     /// The local server's own voter list, kept for comparison with the list that the agents use.
     server_list: Option<EstablishedReport>,
+}
+
+/// What follows from the departure of hosts, which is judged outside this protocol.
+#[derive(Debug, Clone, Default)]
+struct HostTurnover {
+    /// The voters of this cluster, if it has no server and its agents have changed them.
+    successors: Option<Successors>,
+    /// The earlier agents of the local data whose hosts no longer run it.
+    stopped_agents: BTreeSet<NodeId>,
 }
 
 /// The condition of the persistent state.
@@ -122,7 +130,7 @@ impl DecisionInputs {
             admission_status: AdmissionStatusCache::default(),
             is_empty_since_removal: false,
             recovery: None,
-            successors: None,
+            turnover: HostTurnover::default(),
             storage: StorageHealth::default(),
         };
         // This adds the node itself to the electorate.
@@ -135,14 +143,26 @@ impl DecisionInputs {
     }
 
     pub(crate) fn successors(&self, cluster_id: ClusterId) -> Option<&Successors> {
-        let successors = self.successors.as_ref()?;
+        let successors = self.turnover.successors.as_ref()?;
         (successors.cluster_id == cluster_id).then_some(successors)
     }
 
     /// Returns true if they have changed.
     pub(crate) fn set_successors(&mut self, successors: Option<Successors>) -> bool {
-        let has_changed = self.successors != successors;
-        self.successors = successors;
+        let has_changed = self.turnover.successors != successors;
+        self.turnover.successors = successors;
+        has_changed
+    }
+
+    /// Returns true if `id` is an earlier agent of the local data, and its host no longer runs that data.
+    pub(crate) fn has_stopped(&self, id: NodeId) -> bool {
+        self.turnover.stopped_agents.contains(&id) && !self.is_alive(id)
+    }
+
+    /// Returns true if they have changed.
+    pub(crate) fn set_stopped_agents(&mut self, agents: BTreeSet<NodeId>) -> bool {
+        let has_changed = self.turnover.stopped_agents != agents;
+        self.turnover.stopped_agents = agents;
         has_changed
     }
 

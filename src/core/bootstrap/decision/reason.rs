@@ -380,8 +380,8 @@ reasons! {
         by: String,
     } = "server_id_taken",
         "duplicate server id: the server of agent {by} also has id {server_id}",
-        "stop one of the two servers, or move this one's data directory aside: a copy of a server's data cannot be \
-         used as a second voter";
+        "if the data has moved here, stop the server and the agent on {by}; only if that host still has the data, \
+         move this copy aside";
 
     /// Servers have reported different voter lists with the same version.
     VotersDiffer {

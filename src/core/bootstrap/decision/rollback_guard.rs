@@ -18,10 +18,7 @@ use super::{
 };
 use crate::{
     bootstrap::{
-        cluster::{
-            Cluster, Voter,
-            initial_config::{ClusterId, Founder},
-        },
+        cluster::{Cluster, Voter, initial_config::ClusterId},
         storage::{record::BootstrapRecord, start_history::is_further},
     },
     node::NodeId,
@@ -390,7 +387,7 @@ pub(crate) fn agent_of(
 
     // An agent that is a voter itself cannot answer for a second one, even if the two have swapped addresses.
     let successor = inputs.known_nodes().into_iter().find(|agent| {
-        has_endpoints_of(agent, voter) && inputs.is_alive(agent.id) && !cluster.has_voter(agent.id)
+        voter.is_at(&agent.endpoints) && inputs.is_alive(agent.id) && !cluster.has_voter(agent.id)
     });
     if let Some(successor) = successor {
         return Some(successor.id);
@@ -399,12 +396,6 @@ pub(crate) fn agent_of(
     // No live agent stands for the voter, so its own departed agent is returned. The exception is an agent that is
     // known only by its former id: it has not migrated, and so has no reports to remember.
     voter.id.filter(|id| !id.is_legacy())
-}
-
-/// Returns true if `voter` has endpoints, and `agent` advertises all of them.
-fn has_endpoints_of(agent: &Founder, voter: &Voter) -> bool {
-    let is_advertised = |(name, address)| agent.endpoints.get(name) == Some(address);
-    !voter.endpoints.is_empty() && voter.endpoints.iter().all(is_advertised)
 }
 
 /// Returns true if the local server must wait for peers to confirm that its data was not rolled back. Returns false if

@@ -3,7 +3,10 @@
 use super::record::BootstrapRecord;
 use crate::bootstrap::{
     cluster::{Cluster, initial_config::ClusterId},
-    decision::{data_identity, inputs::DecisionInputs, instruction::Decision, snapshot_restore},
+    decision::{
+        data_identity, inputs::DecisionInputs, instruction::Decision, moved_data::MovedData,
+        snapshot_restore,
+    },
     paxos::instance::PaxosInstance,
     replicated::{checkpoint::Checkpoint, signed_server_report::ServerDataClaim},
     server_report::ServerReport,
@@ -54,7 +57,12 @@ pub(crate) fn record_server_data(
         return false;
     };
 
-    let data_cluster = cluster_of_data(record, &server, cluster);
+    // Another agent's claim identifies the data, even if the data names no cluster.
+    let data_cluster = match cluster.and_then(|cluster| MovedData::find(cluster, record, inputs)) {
+        Some(moved) if !moved.may_claim(inputs, is_guarded) => return false,
+        Some(_) => cluster.map(|cluster| cluster.id),
+        None => cluster_of_data(record, &server, cluster),
+    };
     paxos.record_listed_as_voter(votes_in);
     if votes_in.is_some() && server.has_state {
         // The server is a voter with data, so its join is complete. Its admission must not be used for another join.

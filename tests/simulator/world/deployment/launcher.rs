@@ -314,6 +314,12 @@ impl Deployment {
                 .mismatch(self.world.now)
                 .is_some(),
             is_kept_out: self.hosts[host].is_removal_recorded || self.is_removed_on_request(host),
+            is_of_other_voter: self
+                .world
+                .machine(host)
+                .founding()
+                .other_voter_with_local_data(self.node_id(host))
+                .is_some(),
             ..Local::default()
         };
         let (data, cluster) =

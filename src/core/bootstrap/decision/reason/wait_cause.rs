@@ -114,6 +114,11 @@ impl WaitCause {
         degrades: true,
         sentence: "most initial members were replaced before the cluster had a server, so none can bootstrap it",
     };
+    pub(crate) const DATA_MOVED: Self = Self {
+        code: "data_moved",
+        degrades: true,
+        sentence: "the server has the data of the voter {}, and nothing shows that its former host has stopped",
+    };
     /// The state is a copy of another node's.
     pub const STATE_COPIED: Self = Self {
         code: "state_copied",
@@ -174,6 +179,7 @@ impl WaitCause {
         Self::REMOVAL_UNVERIFIED,
         Self::STATE_LIMIT,
         Self::FOUNDERS_REPLACED,
+        Self::DATA_MOVED,
     ];
 
     /// Returns true if `code` is the cause of an agent that stays away from its cluster because it may be a copy.
