@@ -361,6 +361,14 @@ class Host:
         eventually(lambda: shutil.rmtree(self.path(self.cluster.kind.data_dir)), errors=(OSError,))
         self.start()
 
+    def move_data_to(self, new):
+        """Powers the host off permanently, and gives `new` the server's data without the agent's state."""
+        self.destroy()
+        data_dir = self.cluster.kind.data_dir.lstrip("/")
+        shutil.rmtree(new.dir / data_dir, ignore_errors=True)
+        (new.dir / data_dir).parent.mkdir(exist_ok=True)
+        (self.dir / data_dir).rename(new.dir / data_dir)
+
     def destroy(self):
         """Powers the host off permanently."""
         if self.alive:

@@ -99,6 +99,24 @@ def test_only_one_agent_asks_about_a_failed_member(group):
     assert not any(group.inquiries(host) for host in hosts[1:])
 
 
+def test_data_volume_resumes_once_its_instance_is_terminated(group):
+    hosts = group.bootstrap()
+    writer = group.cluster.start_writer()
+    voters, old = group.voters(hosts[0]), hosts[2]
+    new = group.launch_successor(old)
+    old.move_data_to(new)
+    group.start(new)
+    new.wait_for_reason("not_admitted", "nothing shows that its former host has stopped")
+
+    group.terminate(old)
+
+    group.cluster.wait_for_voters()
+    voters[new.ip] = voters.pop(old.ip)
+    eventually(lambda: group.voters(hosts[0]) == voters)
+    writer.verify()
+    assert not new.old_data() and group.cluster.repairs("") == 0
+
+
 def test_moved_volume_resumes(group, record_property):
     hosts = group.bootstrap()
     writer = group.cluster.start_writer()

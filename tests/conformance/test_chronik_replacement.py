@@ -1,6 +1,7 @@
 """`--auto-replace` with a second fault at each step, and replacements on an unknown version. They run on the double."""
 
 import json
+import shutil
 
 import pytest
 from chronik_steps import install_double, node_id, wait_for_status
@@ -27,6 +28,42 @@ def test_lost_disk_is_replaced_once(new_double):
     host.lose_disk()
 
     expect_replacement(double, host)
+
+
+@pytest.mark.parametrize("has_same_address", [True, False])
+def test_data_volume_keeps_its_node_id_on_a_new_host(new_double, has_same_address):
+    double = new_double("--replace-failed 5s")
+    old, second, _ = double.bootstrap()
+    number = node_id(old)
+    new = double.cluster.add_host()
+    old.move_data_to(new)
+
+    if has_same_address:
+        new.change_address(old.ip)
+    else:
+        new.start()
+        wait_for_status(new, "`chronik-agent clone resume`")
+        consistently(lambda: not new.old_data() and "aside" not in second.run("chronik-agent status").text, 10)
+        new.check("chronik-agent clone resume --yes")
+
+    eventually(lambda: runs(new) and node_id(new) == number)
+    if has_same_address:
+        double.wait_for_tolerance(new, 1)
+        double.verify(new)
+    assert not new.old_data() and double.lines("changes") == []
+
+
+def test_running_server_keeps_its_node_id_under_a_new_agent(new_double):
+    double = new_double("--replace-failed 5s")
+    *_, host = double.bootstrap()
+    host.kill("agent")
+    shutil.rmtree(host.path("/var/lib/chronik-agent"))
+
+    host.start()
+
+    double.wait_for_tolerance(host, 1)
+    double.verify(host)
+    assert not host.old_data() and double.lines("changes") == []
 
 
 def test_each_unmet_condition_is_named_and_awaited(new_double):

@@ -66,6 +66,27 @@ def test_server_resumes_when_its_agent_loses_its_state(new_cluster, record_prope
     assert not any("automatic repair" in host.log("agent") for host in cluster.hosts)
 
 
+@pytest.mark.parametrize(
+    "kind", ["etcd", *(pytest.param(kind, marks=pytest.mark.nightly) for kind in ("nats", "zookeeper"))]
+)
+def test_moved_data_waits_until_it_is_declared_moved(new_cluster, kind):
+    cluster, writer = cluster_with_writes(new_cluster, kind)
+    survivor, _, old = cluster.hosts
+    new = cluster.add_host()
+    old.move_data_to(new)
+    new.start()
+
+    new.wait_for_reason("not_admitted", "`chronik-agent clone resume`")
+    consistently(lambda: new.reasons() == ["not_admitted"] and not new.old_data(), 8)
+    for host in (new, survivor):
+        assert "aside" not in host.run("chronik-agent status").text
+
+    new.check("chronik-agent clone resume --yes")
+    cluster.wait_for_voters()
+    writer.verify()
+    assert not new.old_data() and cluster.repairs("") == 0
+
+
 @pytest.mark.nightly
 @pytest.mark.parametrize("kind", ADOPTED_KINDS)
 def test_one_adopt_resumes_when_all_agents_lose_their_state(new_cluster, record_property, kind):
