@@ -98,7 +98,8 @@ fn handle_report(api: &Api, report: DiskReport) -> DiskVerdict {
             &*snapshot.founding,
             &*snapshot.quorum,
         );
-        let is_superseded = record.is_superseded(&guarded.id);
+        let is_superseded = record.is_superseded(&guarded.id)
+            || (needs_contact && record.has_other_server(&guarded.id));
         let mut resume = Resume::of(view, snapshot.about.id, is_superseded, needs_contact);
         let contact = api.handle.operator.repair.get().contact;
         if contact.may_predate_return(snapshot.taken) {

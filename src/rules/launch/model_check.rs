@@ -269,9 +269,9 @@ impl Host {
                 && self.volumes == [None, Some(1), None]
                 && self.mounted == 1 =>
             {
-                // The volume record stays, because the resume guard protects only a server that has started on its host.
                 let moved = Self {
                     is_agent_new: true,
+                    record: VolumeRecord::default(),
                     ..with(Origin::Silent)
                 };
                 vec![("move", moved)]
@@ -352,7 +352,8 @@ impl Host {
         match check {
             Check::Disk => {
                 let resume = |id: u8| Resume {
-                    is_superseded: self.record.is_superseded(&id.to_string()),
+                    is_superseded: self.record.is_superseded(&id.to_string())
+                        || self.record.has_other_server(&id.to_string()),
                     voters: 3,
                     in_contact: if self.is_cut_off { 1 } else { 3 },
                 };

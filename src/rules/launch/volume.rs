@@ -93,6 +93,12 @@ impl VolumeRecord {
         self.superseded.iter().any(|id| id == server_id)
     }
 
+    /// Returns true if another server than the one with this id has started last. Its data may have come from another
+    /// host, and have been replaced by a server that started here.
+    pub fn has_other_server(&self, server_id: &str) -> bool {
+        self.server_id.as_ref().is_some_and(|id| id != server_id)
+    }
+
     /// Returns the record that results from a start of the server in `dirs`.
     ///
     /// `own_device` is the device on which this record is stored. `server` is given only for a kind of server that
