@@ -61,7 +61,7 @@ use self::{
     voter_list::{VoterList, Voters},
 };
 pub use self::{
-    announcement::announced_voters,
+    announcement::{announced_ip, announced_voters},
     creator::Asker,
     departures::{has_quorum_after_retirements, is_retirement_known},
     evidence::{Consequence, Departure, digest},

@@ -1,13 +1,15 @@
 //! Encodes the succession's reserved tags: an agent's readiness, a voter list as `CLUSTER_ID:INDEX:ID,ID,…`, and that
 //! list's seats.
 
+use std::net::IpAddr;
+
 use super::{
     seats::{Creation, Derivation, Seat, Seats},
     voter_list::VoterList,
 };
 use crate::{
     bootstrap::ClusterId,
-    membership::{Member, ReservedTag},
+    membership::{Member, Membership, ReservedTag},
     node::NodeId,
 };
 
@@ -61,6 +63,19 @@ pub(super) fn index_of(member: &Member) -> Option<u64> {
 pub fn announced_voters(value: &str) -> Option<(ClusterId, Vec<NodeId>)> {
     let (cluster_id, list) = decode(value)?;
     Some((cluster_id, list.voters.iter().copied().collect()))
+}
+
+/// Returns the last address of `voter` in the seats that any live member announces for this cluster.
+pub fn announced_ip(
+    voter: NodeId,
+    cluster_id: ClusterId,
+    membership: &Membership,
+) -> Option<IpAddr> {
+    membership.active().find_map(|member| {
+        let seats = seats_of(member, &list_of(member, cluster_id)?)?;
+        let (_, seat) = seats.seat_of(voter)?;
+        seat.ip
+    })
 }
 
 fn decode(value: &str) -> Option<(ClusterId, VoterList)> {

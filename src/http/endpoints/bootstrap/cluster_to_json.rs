@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use chronik_core::{
     bootstrap::{Group, Voter},
     membership::Membership,
+    succession::announced_ip,
 };
 
 use crate::api::bootstrap as schema;
@@ -45,14 +46,24 @@ pub(crate) fn voters(
     voters.collect()
 }
 
-/// Returns the address in the member list, or else the one that the voter had as an initial member.
+/// Returns the address in the member list, or else the one that the voter had as an initial member or in its seat.
 fn gossip_addr(voter: &Voter, group: &Group, membership: &Membership) -> Option<SocketAddr> {
     if let Some(agent) = membership.agent_of(voter) {
         return Some(agent.addr);
     }
 
-    let founder = group.founders.iter().find(|it| Some(it.id) == voter.id)?;
-    Some(founder.addr)
+    let id = voter.id?;
+    if let Some(founder) = group.founders.iter().find(|it| it.id == id) {
+        return Some(founder.addr);
+    }
+
+    // A seat has no port, so that must be the same throughout the cluster.
+    let ip = announced_ip(id, group.cluster_id, membership)?;
+    let mut ports = group.founders.iter().map(|founder| founder.addr.port());
+    let port = ports.next()?;
+    ports
+        .all(|other| other == port)
+        .then(|| SocketAddr::new(ip, port))
 }
 
 fn voter(voter: &Voter) -> schema::Voter {
