@@ -200,7 +200,11 @@ const MOVED: &[(&str, &str)] = &[
     ),
     (
         "chronik_agent::agent::backup::cloud",
+        "chronik_agent::operator::cloud::client",
+    ),
+    (
         "chronik_agent::operator::backup::task::cloud",
+        "chronik_agent::operator::cloud::client",
     ),
     (
         "chronik_agent::agent::backup::jobs",
