@@ -5,7 +5,7 @@ use std::{thread, time::Duration};
 use serde_json::{Value, json};
 
 use crate::support::{
-    cluster::{addrs, loopback, start},
+    cluster::{addrs, start},
     process::{AgentProcess, CliOutput, TestDir, run},
     wait::poll_until,
 };
@@ -31,18 +31,24 @@ fn first_host_that_asks_creates_the_cluster_until_it_reports_data() {
     assert_eq!(second.put("/v1/server", HAS_DATA).status(), 200);
     assert_eq!(peers_of(second)["create"], false);
     for agent in [first, second, third] {
-        assert_succeeds(agent, "wait --for healthy --timeout 30s");
+        wait_until_healthy(agent);
     }
 }
 
 #[test]
 fn plain_list_has_the_callers_port_and_chooses_no_creator() {
-    let [first, second, _third] = &start_founders();
-    let peer = format!("{}:9000", loopback());
+    let founders = start_founders();
+    let [first, second, _third] = &founders;
+    let mut by_seat = founders.each_ref();
+    by_seat.sort_by_key(|agent| look_at_peers(agent)["seat"].as_u64());
+    let peers = by_seat.map(|agent| {
+        let myself = agent.get("/v1/self").json();
+        myself["addr"].as_str().unwrap().replace(":7946", ":9000")
+    });
 
     let response = first.get("/v1/peers?port=9000");
 
-    assert_eq!(response.body, format!("{peer},{peer},{peer}\n"));
+    assert_eq!(response.body, peers.join(",") + "\n");
     assert_eq!(peers_of(second)["create"], true);
 }
 
@@ -196,7 +202,7 @@ fn start_founders() -> [AgentProcess; 3] {
     let founders = [0, 1, 2].map(|at| start(&format!("host-{at}"), &binds[at], &flags));
 
     for founder in &founders {
-        assert_succeeds(founder, "wait --for healthy --timeout 30s");
+        wait_until_healthy(founder);
     }
     founders
 }
@@ -208,6 +214,13 @@ fn start_spare(seed: &AgentProcess) -> AgentProcess {
 
     let flags = ["--bootstrap-expect", "3", "--retry-join", seed];
     start("spare", &binds[0], &flags)
+}
+
+fn wait_until_healthy(agent: &AgentProcess) {
+    poll_until(TIMEOUT, || {
+        let status = run_cli_on(agent, "status");
+        (status.code == 0).then_some(()).ok_or(status.stdout)
+    });
 }
 
 fn peers_of(agent: &AgentProcess) -> Value {

@@ -201,8 +201,9 @@ fn complete_unnamed_report(api: &Api, request: &mut schema::ServerRequest) -> Re
         None => digest(&format!("{name} {}", snapshot.about.advertised)),
     };
 
-    let cluster = snapshot.founding.cluster.as_ref();
-    if let Some(cluster) = cluster.filter(|_| request.has_state) {
+    if request.has_state
+        && let Some(cluster) = &snapshot.founding.cluster
+    {
         request
             .cluster_id
             .get_or_insert_with(|| cluster.id.to_string());
