@@ -122,6 +122,43 @@ fn exec_tells_one_server_to_create_the_cluster_and_only_once() {
 }
 
 #[test]
+fn exec_keeps_the_ordinal_of_data_that_outlives_its_agent() {
+    let [first, _second, mut old_agent] = start_founders();
+    let dir = TestDir::new();
+    let start_server = |agent: &AgentProcess| {
+        let dir = dir.0.display().to_string();
+        let script = format!("touch {dir}/data; echo {{{{ ordinal }}}}");
+        let http = agent.http_flag();
+        run([
+            "exec",
+            &http,
+            "--attest",
+            &dir,
+            "--timeout",
+            "30s",
+            "--",
+            "sh",
+            "-c",
+            &script,
+        ])
+    };
+    let ordinal = start_server(&old_agent).stdout;
+    assert_eq!(start_server(&old_agent).stdout, ordinal);
+
+    let [addr, seed] = [&old_agent, &first].map(|agent| {
+        let myself = agent.get("/v1/self").json();
+        myself["addr"].as_str().unwrap().to_owned()
+    });
+    old_agent.signal("TERM");
+    old_agent.wait_for_exit();
+    let flags = ["--bootstrap-expect", "3", "--retry-join", &seed];
+    let new_agent = start("host-2", &addr, &flags);
+
+    let restarted = start_server(&new_agent);
+    assert_eq!((restarted.code, restarted.stdout), (0, ordinal));
+}
+
+#[test]
 fn exec_needs_a_data_directory_to_create_the_cluster() {
     let agent = AgentProcess::start(&["--bootstrap-expect", "1"]);
 

@@ -392,6 +392,16 @@ fn unresponsive_voter(situation: &Situation<'_>, voter: &VoterState, code: Code)
             return Problem::new(code, Some(name), message).with([Task::FindData.on(name)]);
         }
 
+        let departure = situation.facts.departure_of(voter.id);
+        let is_reinstalled = matches!(departure, Some(Departure::NewAgent | Departure::Namesake));
+        if is_reinstalled && situation.facts.cluster_of_agents().is_some() {
+            let message = format!(
+                "voter {name} is unavailable: its host runs a new agent, which has not heard from the server"
+            );
+            let fix = format!("restart the server on {name}");
+            return Problem::new(code, Some(name), message).with_fix(fix);
+        }
+
         let task = if situation.has_only_agents {
             Task::StartAgent
         } else if situation.may_miss_running_agents() {

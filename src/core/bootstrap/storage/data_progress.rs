@@ -2,7 +2,8 @@
 
 use super::record::BootstrapRecord;
 use crate::bootstrap::{
-    cluster::{Cluster, initial_config::ClusterId},
+    cluster::{Cluster, VoterName, initial_config::ClusterId},
+    config::ServerJoinMethod,
     decision::{
         data_identity, inputs::DecisionInputs, instruction::Decision, moved_data::MovedData,
         snapshot_restore,
@@ -61,7 +62,8 @@ pub(crate) fn record_server_data(
     let data_cluster = match cluster.and_then(|cluster| MovedData::find(cluster, record, inputs)) {
         Some(moved) if !moved.may_claim(inputs, is_guarded) => return false,
         Some(_) => cluster.map(|cluster| cluster.id),
-        None => cluster_of_data(record, &server, cluster),
+        None => cluster_of_data(record, &server, cluster)
+            .or_else(|| cluster_of_earlier_agent(record, inputs, cluster?)),
     };
     paxos.record_listed_as_voter(votes_in);
     if votes_in.is_some() && server.has_state {
@@ -120,6 +122,30 @@ fn cluster_of_data(
         None => selected.has_voter(record.node_id()) || record.may_have_started_in(selected.id),
     };
     is_of_selected.then_some(selected.id)
+}
+
+/// Returns the id of `selected` if a voter with this host's name has claimed the local data, as before this agent lost
+/// its state. Beside a driver, [`MovedData`] decides that.
+fn cluster_of_earlier_agent(
+    record: &BootstrapRecord,
+    inputs: &DecisionInputs,
+    selected: &Cluster,
+) -> Option<ClusterId> {
+    let server = inputs.server_with_data()?;
+    if inputs.config().entry != ServerJoinMethod::Free || server.cluster_id.is_some() {
+        return None;
+    }
+
+    let own_name = VoterName(inputs.own_entry().name.clone());
+    let namesakes = selected
+        .voters
+        .iter()
+        .filter(|voter| voter.name.as_ref() == Some(&own_name));
+    let mut claims = namesakes.filter_map(|voter| record.knowledge.data_claim_of(voter.id?));
+
+    let is_claimed =
+        claims.any(|claim| claim.cluster_id == selected.id && claim.server_id == server.server_id);
+    is_claimed.then_some(selected.id)
 }
 
 /// Notes in the start history how far the server's data of the cluster `id` has progressed. The start itself is marked
