@@ -23,7 +23,7 @@ pub const REASONS: &[Entry] = &[
     ("cluster_replaced", "A recovery has replaced the cluster of this server's data",
         "Start the server through `exec`. If the recovery was a mistake, see [Reinstate a cluster](../how-to/runbook.md#reinstate-a-cluster)"),
     ("data_moved", "The server has a voter's data, and that voter's former host may still run it",
-        "Keep the data. Run [`clone resume`](../how-to/runbook.md#move-a-data-volume) once that host has stopped for good"),
+        "Keep the data. Run [`clone resume`](../how-to/runbook.md#move-a-data-volume) once that host has stopped permanently"),
     ("duplicate_id", "Two agents have copies of one state directory",
         "Stop one, and move its state directory aside"),
     ("endpoint_in_use", "An empty server has the address of an existing voter",

@@ -189,10 +189,7 @@ impl Seating<'_> {
     /// Returns the seats that this node proposes with the `voters` of the next list, and the voters that must consent
     /// besides a majority.
     pub(super) fn proposal(&self, voters: &Voters, now: Instant) -> (Seats, Voters) {
-        let next = VoterList {
-            index: self.seats.index.saturating_add(1),
-            voters: voters.clone(),
-        };
+        let next = self.next_list(voters);
         let mut seats = self.rearrange(&next);
         seats.creation = self.facts().next_creation(|id| voters.contains(id));
 
@@ -249,10 +246,7 @@ impl Seating<'_> {
 
     /// Returns true if this node consents to the seats that `proposer` wants for the `voters` of the next list.
     pub(super) fn agrees(&self, proposer: NodeId, voters: &Voters, seats: &Seats) -> bool {
-        let next = VoterList {
-            index: self.seats.index.saturating_add(1),
-            voters: voters.clone(),
-        };
+        let next = self.next_list(voters);
         if !seats.describes(&next) {
             return false;
         }
@@ -263,6 +257,13 @@ impl Seating<'_> {
             return true;
         }
         proposed.creator == Some(proposer) && (proposed.is_forced || self.facts().may_appoint())
+    }
+
+    fn next_list(&self, voters: &Voters) -> VoterList {
+        VoterList {
+            index: self.seats.index.saturating_add(1),
+            voters: voters.clone(),
+        }
     }
 
     fn rearrange(&self, next: &VoterList) -> Seats {

@@ -249,7 +249,9 @@ fn violation(mutant: Mutant, move_mutant: MoveMutant) -> Option<(&'static str, V
             if next.is_informed() {
                 next.is_listed = next.member.is_some();
                 // A new agent claims data that no voter has.
-                next.origin = next.origin.filter(|_| next.is_listed);
+                if !next.is_listed {
+                    next.origin = None;
+                }
             }
             search.push(next, step);
         }

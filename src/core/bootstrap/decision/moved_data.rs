@@ -117,7 +117,12 @@ pub(crate) fn is_claimed(
         .is_some_and(|claim| names_local_data(claim, cluster, inputs))
 }
 
-fn names_local_data(claim: &ServerDataClaim, cluster: &Cluster, inputs: &DecisionInputs) -> bool {
+/// Returns true if `claim` is for the local server's present data in `cluster`.
+pub(crate) fn names_local_data(
+    claim: &ServerDataClaim,
+    cluster: &Cluster,
+    inputs: &DecisionInputs,
+) -> bool {
     let server = inputs.server_with_data();
     claim.cluster_id == cluster.id
         && server.is_some_and(|server| server.server_id == claim.server_id)

@@ -5,7 +5,10 @@ use crate::bootstrap::{
     cluster::{Cluster, VoterName, initial_config::ClusterId},
     config::ServerJoinMethod,
     decision::{
-        data_identity, inputs::DecisionInputs, instruction::Decision, moved_data::MovedData,
+        data_identity,
+        inputs::DecisionInputs,
+        instruction::Decision,
+        moved_data::{MovedData, names_local_data},
         snapshot_restore,
     },
     paxos::instance::PaxosInstance,
@@ -143,8 +146,7 @@ fn cluster_of_earlier_agent(
         .filter(|voter| voter.name.as_ref() == Some(&own_name));
     let mut claims = namesakes.filter_map(|voter| record.knowledge.data_claim_of(voter.id?));
 
-    let is_claimed =
-        claims.any(|claim| claim.cluster_id == selected.id && claim.server_id == server.server_id);
+    let is_claimed = claims.any(|claim| names_local_data(claim, selected, inputs));
     is_claimed.then_some(selected.id)
 }
 

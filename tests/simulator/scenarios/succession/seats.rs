@@ -266,7 +266,7 @@ fn deposed_creator_may_not_go_on() {
     assert_eq!(check_creation(&mut group, deposed), Ok(()));
 }
 
-/// The server reports late, and a spare waits. An earlier move of the seat would make that server a stranger.
+/// The server reports late, and a spare waits. An earlier move of the seat would give that server a new ordinal.
 #[test]
 fn server_that_outlives_its_agent_keeps_its_seat_and_ordinal() {
     let mut group = group_with_running_servers();
