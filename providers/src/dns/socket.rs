@@ -1,9 +1,10 @@
-//! Provides the sockets through which hickory reaches one name server. Its default sockets fall short in four cases:
+//! Provides the sockets through which hickory reaches one name server. Its default sockets fall short in five cases:
 //!
 //! - They are not connected, so a closed port looks like a timeout (`hickory_alone_loses_the_cause_of_a_failure` in
 //!   `failover/tests.rs`).
 //! - hickory discards an error response that omits the question, which is how unbound refuses a query (same test).
 //! - hickory fails on a datagram larger than the advertised size (`hickory_alone_misses_answers_of_a_single_server`).
+//! - hickory discards a truncated response that ends within a record, instead of retrying over TCP (same test).
 //! - hickory's configuration has no IPv6 zone, which a link-local name server needs
 //!   (`link_local_name_server_is_reached_through_its_interface` in `tests/dns/libc_comparison.rs`).
 
@@ -125,8 +126,8 @@ impl DnsUdpSocket for ConnectedSocket {
     }
 }
 
-/// Repairs two kinds of DNS response that hickory would reject: an error response without a question section, and a
-/// response longer than `limit`. The result is `query` with the response's id and flags, so it has no answer records.
+/// Repairs the DNS responses that hickory may reject: an error response without a question section, a truncated one,
+/// and one longer than `limit`. The result is `query` with the response's id and flags, so it has no answer records.
 /// An oversized response is also marked as truncated. Any other response is returned unchanged.
 pub(crate) fn normalize(mut response: Vec<u8>, query: &[u8], limit: usize) -> Vec<u8> {
     // The header starts with the id, the flags and the number of questions, two bytes each (RFC 1035, 4.1.1).
@@ -138,7 +139,8 @@ pub(crate) fn normalize(mut response: Vec<u8>, query: &[u8], limit: usize) -> Ve
 
     let is_oversized = response.len() > limit;
     match response.as_mut_slice() {
-        [_, _, flags, _, ..] if is_oversized => *flags |= TRUNCATED,
+        // A server may cut a response anywhere, so only its header can be used (RFC 2181, 9).
+        [_, _, flags, _, ..] if is_oversized || *flags & TRUNCATED != 0 => *flags |= TRUNCATED,
         // No question, and an error code. NOERROR and NXDOMAIN are left for hickory to discard, because they would
         // count as an answer about a name that the response does not mention.
         [_, _, _, flags, 0, 0, ..] if !matches!(*flags & CODE, NOERROR | NXDOMAIN) => {}
@@ -160,15 +162,23 @@ mod tests {
 
     #[test]
     fn response_is_marked_as_truncated_only_above_the_limit() {
-        // The second response has the flag already.
-        for flags in [0x81, 0x83] {
-            let response = vec![0, 7, flags, 0x80, 0, 1, b'q', b'a'];
+        let response = vec![0, 7, 0x81, 0x80, 0, 1, b'q', b'a'];
 
-            assert_eq!(normalize(response.clone(), &QUERY, 8), response);
-            assert_eq!(
-                normalize(response, &QUERY, 7),
-                [0, 7, 0x83, 0x80, 0, 1, b'q']
-            );
+        assert_eq!(normalize(response.clone(), &QUERY, 8), response);
+        assert_eq!(
+            normalize(response, &QUERY, 7),
+            [0, 7, 0x83, 0x80, 0, 1, b'q']
+        );
+    }
+
+    #[test]
+    fn truncated_response_keeps_only_its_id_and_flags() {
+        let response = [0, 7, 0x83, 0x80, 0, 1, b'q', b'a'];
+
+        for length in 4..=response.len() {
+            let repaired = normalize(response[..length].to_vec(), &QUERY, 512);
+
+            assert_eq!(repaired, [0, 7, 0x83, 0x80, 0, 1, b'q'], "{length}");
         }
     }
 

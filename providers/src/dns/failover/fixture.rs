@@ -51,6 +51,8 @@ pub(super) enum Behaviour {
     TruncatedWithoutTcp,
     /// Truncates its UDP response, and answers in full over TCP.
     TruncatedOverUdp,
+    /// Truncates its UDP response in the middle of a record, and answers in full over TCP.
+    CutOverUdp,
     /// Returns more records than the advertised UDP payload size allows.
     Oversized,
     /// Answers correctly, and adds a record for another name.
@@ -221,6 +223,10 @@ impl Responder {
             {
                 message.metadata.truncation = true
             }
+            Behaviour::CutOverUdp => {
+                message.metadata.truncation = transport == Transport::Udp;
+                message.answers.push(a(&name, 1));
+            }
             Behaviour::NoData => {
                 let soa = SOA::new(name.clone(), name.clone(), 1, 2, 3, 4, 5);
                 message
@@ -235,7 +241,8 @@ impl Responder {
             _ => message.answers.push(a(&name, 1)),
         }
         let mut response = message.to_vec().ok()?;
-        if self.behaviour == Behaviour::Malformed {
+        let is_cut = self.behaviour == Behaviour::CutOverUdp && transport == Transport::Udp;
+        if is_cut || self.behaviour == Behaviour::Malformed {
             response.pop();
         }
         Some(response)

@@ -113,6 +113,7 @@ async fn resolves_if_any_server_works() {
         &[Closed, Good],
         &[TruncatedWithoutTcp, Good],
         &[TruncatedOverUdp],
+        &[Behaviour::CutOverUdp],
         &[Silent, Good],
         &[Silent, Silent, Good],
         &[Code(ServFail), Code(ServFail), Good],
@@ -431,9 +432,14 @@ async fn hickory_alone_needs_a_prompt_first_server() {
 /// advertised UDP payload size.
 #[tokio::test]
 async fn hickory_alone_misses_answers_of_a_single_server() {
-    use Behaviour::{EdnsCode, EdnsSilent, Oversized};
+    use Behaviour::{CutOverUdp, EdnsCode, EdnsSilent, Oversized};
 
-    let cases = [[EdnsCode(ResponseCode::FormErr)], [EdnsSilent], [Oversized]];
+    let cases = [
+        [EdnsCode(ResponseCode::FormErr)],
+        [EdnsSilent],
+        [Oversized],
+        [CutOverUdp],
+    ];
 
     let checks = cases.map(async |name_servers| {
         let (ours, hickory) = tokio::join!(
