@@ -2,6 +2,7 @@
 
 pub(crate) mod check_announcement;
 pub(crate) mod check_definition;
+pub(crate) mod check_secrets;
 pub(crate) mod check_summary;
 pub(crate) mod own_checks;
 pub(crate) mod server_list;

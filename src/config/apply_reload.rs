@@ -96,11 +96,12 @@ fn merge_reloadable(current: &ParsedFlags, next: &ParsedFlags) -> ParsedFlags {
     merged
 }
 
-/// Returns true if `flag` is one that can contain secrets (`retry-join` or `on`) and its value differs between the two
-/// configurations. Comparing the displayed values would miss a changed secret, because secrets are masked there.
+/// Returns true if `flag` is one that can contain secrets, and its value differs between the two configurations.
+/// Comparing the displayed values would miss a changed secret, because secrets are masked there.
 fn differs_including_secrets(flag: &str, one: &ParsedFlags, other: &ParsedFlags) -> bool {
     match flag {
         "retry-join" => one.retry_join != other.retry_join,
+        "endpoint-check" => one.member.endpoint_checks != other.member.endpoint_checks,
         "on" => one.hooks() != other.hooks(),
         _ => false,
     }
@@ -199,6 +200,21 @@ mod tests {
         // Reloading the settings that are already in effect changes nothing.
         let (_, repeated_changes) = reloaded.follow(&reloaded).unwrap();
         assert_eq!(repeated_changes, []);
+    }
+
+    #[test]
+    fn reload_reports_a_changed_secret_path_without_showing_it() {
+        let with = |check| config(&[("endpoint", "web=:80"), ("endpoint-check", check)]);
+
+        let (_, changes) = with("web=http:/up?key=old")
+            .follow(&with("web=http:/up?key=new"))
+            .unwrap();
+
+        let message: Vec<String> = changes.iter().map(ToString::to_string).collect();
+        assert_eq!(
+            message,
+            ["--endpoint-check is web=http:/…, with a changed secret"]
+        );
     }
 
     /// The policy is `--voters` and `--replace-failed`. If `--server` changes too, both keep their old values.

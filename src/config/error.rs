@@ -2,6 +2,8 @@
 
 use chronik_providers::{Spec, SpecError};
 
+use crate::services::check_secrets::without_value;
+
 /// An invalid configuration, with a suggested fix.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
@@ -54,6 +56,14 @@ pub enum ConfigError {
 }
 
 impl ConfigError {
+    /// Hides all but the name of an invalid check, whose path may hold a secret.
+    pub(super) fn mask_check(mut self) -> Self {
+        if let Self::Value { value, .. } = &mut self {
+            *value = without_value(value);
+        }
+        self
+    }
+
     /// Hides the parts of an invalid URL that may hold credentials.
     pub(super) fn mask_url(mut self) -> Self {
         let Self::Value { value, .. } = &mut self else {

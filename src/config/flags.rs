@@ -145,7 +145,11 @@ pub const FLAGS: &[Flag] = &[
                after spaces: port=PORT, timeout=DURATION, server_name=NAME, announce=true|false, and ca_file=FILE, \
                without which HTTPS verifies no certificate. Repeatable",
         default: None,
-        set: |flags, given| given.store_many(&mut flags.member.endpoint_checks, str::parse),
+        set: |flags, given| {
+            given
+                .store_many(&mut flags.member.endpoint_checks, str::parse)
+                .map_err(ConfigError::mask_check)
+        },
         show: |flags| to_strings(&flags.member.endpoint_checks),
     },
     Flag {

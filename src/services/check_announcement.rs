@@ -1,14 +1,11 @@
 //! Decides what the other members learn about a check, so that they can run it while this agent is absent.
 
-use chronik_core::view::announced_check::{AnnouncedCheck, HttpCheck, MAX_PATH_LEN};
+use chronik_core::view::announced_check::{AnnouncedCheck, HttpCheck};
 
-use super::check_definition::{Disclosure, EndpointCheck};
-
-/// The words of common health paths. No rule about length or letters could tell a word from a password.
-const COMMON_WORDS: &str = "actuator admin alive api app check cluster health healthcheck healthy healthz \
-    heartbeat html index info internal is json leader live liveness livez management metrics monitor node ok php \
-    ping primary probe q readiness ready readyz replica server service started startup stats status sys system \
-    txt up version";
+use super::{
+    check_definition::{Disclosure, EndpointCheck},
+    check_secrets::is_common_path,
+};
 
 /// Returns `None` if the others should only connect to the endpoint's port.
 pub(super) fn of(check: &EndpointCheck) -> Option<AnnouncedCheck> {
@@ -30,21 +27,6 @@ pub(super) fn of(check: &EndpointCheck) -> Option<AnnouncedCheck> {
         port: check.port,
         http,
     })
-}
-
-fn is_common_path(path: &str) -> bool {
-    let mut words = path
-        .split(['/', '-', '_', '.'])
-        .filter(|word| !word.is_empty());
-    path.len() <= MAX_PATH_LEN && words.all(is_common_word)
-}
-
-fn is_common_word(word: &str) -> bool {
-    let is_version = matches!(word.as_bytes(), [b'v', b'0'..=b'9']);
-    is_version
-        || COMMON_WORDS
-            .split(' ')
-            .any(|common| common.eq_ignore_ascii_case(word))
 }
 
 #[cfg(test)]

@@ -5,13 +5,15 @@ use std::{
 };
 
 use chronik_core::{
-    node::{EndpointName, check_endpoint},
+    node::{EndpointName, InvalidName, check_endpoint},
     view::{
         announced_check::MAX_PATH_LEN,
         own_check::{DEFAULT_TIMEOUT, MAX_TIMEOUT},
     },
 };
 use chronik_providers::expand_path;
+
+use super::check_secrets::{is_common_path, without_value};
 
 /// Below this, the delays of a busy host would fail the check of a working service.
 const MIN_TIMEOUT: Duration = Duration::from_millis(100);
@@ -57,7 +59,9 @@ impl FromStr for EndpointCheck {
         let (name, definition) = text.split_once('=').ok_or(SHAPE)?;
         let mut words = definition.split_whitespace();
         let mut check = Self {
-            endpoint: name.parse().map_err(|error| format!("{SHAPE}: {error}"))?,
+            endpoint: name.parse().map_err(|InvalidName { rule, .. }| {
+                format!("{SHAPE}: its NAME is invalid: {rule}")
+            })?,
             http: parse_method(words.next().ok_or(SHAPE)?)?,
             port: None,
             timeout: DEFAULT_TIMEOUT,
@@ -70,9 +74,9 @@ impl FromStr for EndpointCheck {
             if !given.insert(key) {
                 return Err(format!("has the option `{key}` twice: give it once"));
             }
-            check
-                .set_option(key, value)
-                .map_err(|fix| format!("has the invalid option `{option}`: {fix}"))?;
+            check.set_option(key, value).map_err(|fix| {
+                format!("has the invalid option `{}`: {fix}", without_value(option))
+            })?;
         }
         Ok(check)
     }
@@ -182,11 +186,14 @@ fn parse_path(text: &str) -> Result<String, String> {
     Ok(path.to_owned())
 }
 
+/// Hides a path that may hold a secret.
 impl fmt::Display for EndpointCheck {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let endpoint = &self.endpoint;
         if let Some(http) = &self.http {
-            write!(f, "{endpoint}={}:{}", scheme(http.uses_tls), http.path)?;
+            let is_public = self.disclosure == Disclosure::AnyPath || is_common_path(&http.path);
+            let path = if is_public { &http.path } else { "/…" };
+            write!(f, "{endpoint}={}:{path}", scheme(http.uses_tls))?;
             if let Some(file) = &http.ca_file {
                 write!(f, " ca_file={}", file.display())?;
             }
@@ -242,11 +249,12 @@ mod tests {
                 "a=http announce=false server_name=web",
                 "a=http:/ server_name=web announce=false",
             ),
-            ("a=http:/x?y=1,2", "a=http:/x?y=1,2"),
+            ("a=http:/x?y=1,2", "a=http:/…"),
+            ("a=http:/x announce=true", "a=http:/x announce=true"),
             #[cfg(feature = "tls")]
             (
                 "a=https:/x server_name=web ca_file=/a",
-                "a=https:/x ca_file=/a server_name=web",
+                "a=https:/… ca_file=/a server_name=web",
             ),
         ] {
             assert_eq!(

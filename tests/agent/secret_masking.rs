@@ -23,8 +23,10 @@ const SESSION: &str = "sessionSESSIONsessionSESSION1234567";
 const FILE_ID: &str = "AKIAFILEFILEFILEFIL1";
 const FILE_KEY: &str = "fileSECRETfileSECRETfileSECRETfile123456";
 const FILE_SESSION: &str = "fileSESSIONfileSESSIONfileSESSION12";
+const CHECK_TOKEN: &str = "swordfish4711";
 /// All test secrets. None is a substring of another, or of normal output.
-const SECRETS: [(&str, &str); 8] = [
+const SECRETS: [(&str, &str); 9] = [
+    ("a token in the path of a check", CHECK_TOKEN),
     ("the token", TOKEN),
     ("a wrong token that a client guessed", WRONG_TOKEN),
     ("the id of a key in the configuration", ID),
@@ -35,7 +37,9 @@ const SECRETS: [(&str, &str); 8] = [
     ("a session token in a file", FILE_SESSION),
 ];
 
-const PATHS: [&str; 15] = [
+const PATHS: [&str; 17] = [
+    "/v1/hosts",
+    "/v1/servers",
     "/v1/status",
     "/v1/members",
     "/v1/rtt?to=box",
@@ -117,7 +121,8 @@ fn no_output_contains_a_secret() {
     dir.file(
         "config.toml",
         &format!(
-            "retry-join = [{inline_spec:?}, {file_spec:?}]\nhttp-token-file = \"{place}/token\"\n"
+            "retry-join = [{inline_spec:?}, {file_spec:?}]\nhttp-token-file = \"{place}/token\"\n\
+             endpoint = \"web={ec2}\"\nendpoint-check = \"web=http:/health?token={CHECK_TOKEN}\"\n"
         ),
     );
 
@@ -228,6 +233,35 @@ fn no_output_contains_a_secret() {
     let state_dir = agent.dir.0.join("state");
     assert!(state_dir.join("node.json").is_file(), "no state was saved");
     assert_no_secret_in_any_file(&state_dir);
+}
+
+#[test]
+fn error_in_a_check_does_not_quote_its_path() {
+    for check in [
+        "other=http:/SECRET",
+        "web=tcp,web=http:/SECRET",
+        "web=http:/SECRET port=0",
+        "web=http://host/SECRET",
+        "web=htp:/SECRET",
+        "http:/SECRET",
+        "http:/SECRET?a=1",
+        "/SECRET?a=tcp",
+        "web=http:/up?a=1,SECRET",
+        "web=http:/up?auth=Bearer SECRET",
+    ] {
+        let check = check.replace("SECRET", CHECK_TOKEN);
+
+        let output = run([
+            "--check",
+            "--endpoint",
+            "web=:80",
+            "--endpoint-check",
+            &check,
+        ]);
+
+        assert_eq!(output.code, 64, "{check}");
+        assert_no_secret(&check, &output.stderr);
+    }
 }
 
 fn assert_no_secret_in_any_file(dir: &Path) {
