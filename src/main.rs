@@ -1,5 +1,7 @@
 //! The binary's entry point: reads the command line, and starts the agent or a subcommand.
 
+mod orphans;
+
 use std::{
     io::{self, IsTerminal},
     process::ExitCode,
@@ -18,6 +20,10 @@ use chronik_agent::{
 };
 
 fn main() -> ExitCode {
+    orphans::reap_during(run)
+}
+
+fn run() -> ExitCode {
     let invocation = match Invocation::read() {
         Ok(invocation) => invocation,
         Err(error) => return exit::after_parse_error(&error),
