@@ -5,6 +5,7 @@
 mod event_loop;
 mod instance;
 mod process;
+mod stranded;
 
 // What an instance starts from.
 mod address;

@@ -2,6 +2,7 @@
 //! library, and root privileges. They are ignored so that `cargo test` passes anywhere; `tests/run --all` provides the
 //! dependencies and runs them. A missing dependency then fails the test.
 
+mod containers;
 mod demo;
 #[cfg(feature = "aws")]
 mod discovery_aws;

@@ -10,6 +10,7 @@ use super::{
     event_loop::AgentExit,
     instance::Agent,
     state::future_start,
+    stranded,
     system::clock,
 };
 use crate::{
@@ -30,7 +31,7 @@ use crate::{
 /// process. SIGHUP reloads `sources`, from which `config` was built.
 ///
 /// # Errors
-/// Fails if the agent cannot start, or if a second signal interrupts the graceful leave.
+/// Fails if the agent cannot start, if its network namespace dies, or if a second signal interrupts the graceful leave.
 pub async fn run(
     config: Config,
     sources: Sources,
@@ -158,6 +159,8 @@ async fn run_until_restart(
         }
         () = signals.next() => stop.send_replace(true),
         () = address_change => return Ok(AgentExit::Moved),
+        // No member could hear a leave message.
+        error = stranded::wait(current.ip()) => return Err(error.into()),
         () = reloader.serve(&handle) => return Err(AgentError::TaskEnded("configuration")),
     };
 
