@@ -221,6 +221,8 @@ pub(crate) struct LoopChannels {
     pub(crate) alias_seeds: watch::Sender<BTreeSet<SocketAddr>>,
     /// The checks of `--endpoint-check` and their results, which the event loop announces.
     pub(crate) endpoint_checks: watch::Sender<crate::services::own_checks::OwnChecks>,
+    /// The addresses of the hosts that this agent's endpoints name.
+    pub(crate) resolved_names: watch::Sender<chronik_core::view::endpoint_ips::ResolvedNames>,
     /// True while this host is drained, which the event loop announces.
     pub(crate) is_draining: watch::Sender<bool>,
     /// This host's zone, region and tags from `copy_tags`, which the event loop announces.

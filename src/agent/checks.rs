@@ -2,5 +2,6 @@
 
 pub(super) mod absent_members;
 pub(super) mod crash_watch;
+pub(super) mod endpoint_names;
 mod http_request;
 pub(super) mod own_endpoints;

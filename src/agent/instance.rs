@@ -17,7 +17,7 @@ use tokio::{
 
 use super::{
     address::selection::{bind_gossip, may_change_address},
-    checks::{crash_watch::CrashWatch, own_endpoints},
+    checks::{crash_watch::CrashWatch, endpoint_names, own_endpoints},
     configuration::{core_settings, key_reload},
     error::AgentError,
     event_loop::{AgentExit, EventLoop, EventLoopInputs, EventLoopOutputs, membership_rpc},
@@ -291,6 +291,7 @@ impl Agent {
         let (api_stop_tx, mut api_stop_rx) = watch::channel(false);
         let mut tasks = JoinSet::new();
         let config = self.configuration.now().config.clone();
+        endpoint_names::resolve_once(&self.handle).await;
         own_endpoints::check_once(&self.handle).await;
 
         // After `stop`, the leave waits until none of the operator's features needs the event loop any more.
@@ -348,6 +349,9 @@ impl Agent {
 
         let checks = own_endpoints::run_checks(self.handle.clone());
         tasks.spawn(checks.map(|never| match never {}));
+
+        let names = endpoint_names::keep_resolving(self.handle.clone());
+        tasks.spawn(names.map(|never| match never {}));
 
         let cloud_tags = cloud_tags::store_changes(config.state_dir.clone(), &self.handle);
         tasks.spawn(cloud_tags.map(|never| match never {}));

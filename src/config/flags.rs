@@ -142,7 +142,8 @@ pub const FLAGS: &[Flag] = &[
         name: "endpoint-check",
         arity: FlagArity::Pairs("NAME=tcp|http[s]:/PATH", Comma),
         help: "Check that endpoint every two seconds, and leave it out of DNS answers while it fails. Options follow \
-               after spaces: port=PORT, timeout=DURATION, server_name=NAME, announce=true|false, and ca_file=FILE, \
+               after spaces: port=PORT, address=HOST:PORT (a local one, which is not announced), timeout=DURATION, \
+               server_name=NAME, announce=true|false, and ca_file=FILE, \
                without which HTTPS verifies no certificate. Repeatable",
         default: None,
         set: |flags, given| {

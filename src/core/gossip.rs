@@ -490,6 +490,20 @@ impl Gossip {
         self.parts.link.is_validated(member.addr) || (has_acked && self.keyring().is_some())
     }
 
+    /// Returns true if a member's agent has been running although nothing reached it at its advertised address. That
+    /// lasts until it answers there or restarts.
+    #[doc(hidden)]
+    pub fn is_unreachable(&self, id: NodeId) -> bool {
+        self.parts.detector.is_unreachable(&id)
+    }
+
+    /// Returns the last time at which this node had heard from none of the live members for three probe periods.
+    #[doc(hidden)]
+    pub fn silent_at(&self, now: Instant) -> Option<Instant> {
+        let context = gossip_context!(self.parts, now);
+        self.parts.detector.silent_at(&context)
+    }
+
     /// Returns true if this node has ever heard from another node.
     pub fn joined(&self) -> bool {
         self.parts.members.last_contact().is_some()

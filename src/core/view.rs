@@ -13,6 +13,7 @@ pub mod check_failures;
 pub mod check_results;
 mod compact_maps;
 mod completeness;
+pub mod endpoint_ips;
 mod host;
 mod inputs;
 pub mod list_pacer;

@@ -36,7 +36,7 @@ impl Group {
 
     pub(super) fn add_service(&mut self, service: &Service) {
         for instance in &service.instances {
-            self.addresses.insert(instance.ip);
+            self.addresses.extend(instance.ip);
             self.own_endpoints.push(instance.endpoint.clone());
         }
     }

@@ -10,7 +10,7 @@ use std::{
 
 use chronik_core::{
     node::{EndpointName, Role},
-    view::UsableMember,
+    view::{UsableMember, UsableServer},
 };
 
 use super::target;
@@ -29,7 +29,8 @@ pub(super) struct Service {
 /// One host's working endpoint.
 #[derive(Debug)]
 pub(super) struct Instance {
-    pub(super) ip: IpAddr,
+    /// `None` if the endpoint names a host that its agent cannot resolve.
+    pub(super) ip: Option<IpAddr>,
     /// The `HOST:PORT` for the SRV record.
     pub(super) endpoint: String,
 }
@@ -43,7 +44,9 @@ pub(super) fn by_name<'a>(
         for (name, endpoint) in &*server.endpoints {
             if is_server_endpoint(name.as_str()) {
                 let service = services.entry(name).or_default();
-                service.instances.extend(Instance::new(endpoint, server.ip));
+                service
+                    .instances
+                    .extend(Instance::new(name, endpoint, server));
             }
         }
     }
@@ -59,7 +62,9 @@ pub(super) fn by_name<'a>(
             if belongs_to_server {
                 service.is_partial = servers.is_none();
             } else {
-                service.instances.extend(Instance::new(endpoint, member.ip));
+                service
+                    .instances
+                    .extend(Instance::new(name, endpoint, member));
             }
         }
     }
@@ -68,7 +73,8 @@ pub(super) fn by_name<'a>(
 
 impl Instance {
     /// The member's address stands in for a host such as `0.0.0.0` or `localhost`, which leads a client to itself.
-    fn new(endpoint: &str, member_ip: IpAddr) -> Option<Self> {
+    fn new(name: &EndpointName, endpoint: &str, member: &UsableServer) -> Option<Self> {
+        let member_ip = member.ip;
         let (host, port) = endpoint.rsplit_once(':')?;
         let ip = target::ip_of_host(host);
         let leads_to_client = match ip {
@@ -79,12 +85,14 @@ impl Instance {
 
         if leads_to_client {
             return Some(Self {
-                ip: member_ip,
+                ip: Some(member_ip),
                 endpoint: SocketAddr::new(member_ip, port.parse().ok()?).to_string(),
             });
         }
+
+        let of_name = member.endpoint_ips.get(name).copied();
         Some(Self {
-            ip: ip.unwrap_or(member_ip),
+            ip: ip.or(of_name.unwrap_or(Some(member_ip))),
             endpoint: endpoint.to_owned(),
         })
     }

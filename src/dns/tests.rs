@@ -246,6 +246,20 @@ fn service_has_the_members_address_unless_the_endpoint_has_a_usable_one() {
 }
 
 #[test]
+fn named_endpoint_has_the_address_that_its_agent_announces_or_none() {
+    for (announced, expected) in [(Some(ipv4(9)), vec!["10.0.0.9"]), (None, vec![])] {
+        let mut view = view_with_endpoints(&["web=app:80"]);
+        let member = Arc::make_mut(&mut view.members[0].server);
+        member.endpoint_ips = [("web".parse().unwrap(), announced)].into();
+
+        let zone = zone_of(&view);
+
+        assert_eq!(look_up(&zone, "web.service.", A), expected);
+        assert_eq!(look_up(&zone, "web.service.", SRV), ["0 1 80 app."]);
+    }
+}
+
+#[test]
 fn own_endpoints_of_a_server_follow_the_list_of_servers() {
     let voter = "client=voter:2379 peer=voter:2380 metrics=voter:9100";
     let spare = "client=spare:2379 peer=spare:2380 metrics=spare:9100";

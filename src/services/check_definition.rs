@@ -28,6 +28,8 @@ pub(crate) struct EndpointCheck {
     pub(crate) http: Option<CheckRequest>,
     /// The port to check, if it is not that of the endpoint.
     pub(crate) port: Option<NonZeroU16>,
+    /// The `HOST:PORT` that this agent checks in place of the published address. It is never announced.
+    pub(crate) local_address: Option<String>,
     pub(crate) timeout: Duration,
     pub(crate) disclosure: Disclosure,
 }
@@ -64,6 +66,7 @@ impl FromStr for EndpointCheck {
             })?,
             http: parse_method(words.next().ok_or(SHAPE)?)?,
             port: None,
+            local_address: None,
             timeout: DEFAULT_TIMEOUT,
             disclosure: Disclosure::CommonPath,
         };
@@ -90,6 +93,12 @@ impl EndpointCheck {
                 let port = value.parse().map_err(|_| "write a port from 1 to 65535")?;
                 self.port = Some(port);
             }
+            "address" => {
+                check_endpoint(value).map_err(
+                    |_| "write HOST:PORT as this agent reaches it, such as 127.0.0.1:8080",
+                )?;
+                self.local_address = Some(value.to_owned());
+            }
             "timeout" => self.timeout = parse_timeout(value)?,
             "announce" => self.disclosure = parse_disclosure(value, self.http.as_ref())?,
             "server_name" => {
@@ -110,8 +119,8 @@ impl EndpointCheck {
                 https.ca_file = Some(expand_path(value)?);
             }
             _ => {
-                let fix = "the options are port=PORT, timeout=DURATION, server_name=NAME, \
-                           ca_file=FILE and announce=true|false; in a path, write a space as %20";
+                let fix = "the options are port=PORT, address=HOST:PORT, timeout=DURATION, \
+                           server_name=NAME, ca_file=FILE and announce=true|false; in a path, write a space as %20";
                 return Err(fix.to_owned());
             }
         }
@@ -176,7 +185,7 @@ fn parse_path(text: &str) -> Result<String, String> {
     // This also rejects a full URL: `http://HOST/PATH` leaves `//HOST/PATH` here.
     if !path.starts_with('/') || path.starts_with("//") {
         return Err(format!(
-            "{SHAPE}; the host is that of the endpoint, and the option port=PORT sets another port"
+            "{SHAPE}; the host is that of the endpoint, and the options port=PORT and address=HOST:PORT set another"
         ));
     }
     if path.parse::<hyper::Uri>().is_err() {
@@ -206,6 +215,9 @@ impl fmt::Display for EndpointCheck {
 
         if let Some(port) = self.port {
             write!(f, " port={port}")?;
+        }
+        if let Some(address) = &self.local_address {
+            write!(f, " address={address}")?;
         }
         if self.timeout != DEFAULT_TIMEOUT {
             write!(f, " timeout={:?}", self.timeout)?;
@@ -244,6 +256,7 @@ mod tests {
                 "a=tcp port=81 timeout=1.5s",
             ),
             ("a=tcp timeout=1.5s", "a=tcp timeout=1.5s"),
+            ("a=tcp address=[::1]:80", "a=tcp address=[::1]:80"),
             ("a=http", "a=http:/"),
             (
                 "a=http announce=false server_name=web",
@@ -276,6 +289,7 @@ mod tests {
             ("a=http:/x ca_file=/a", "a TLS option without TLS"),
             ("a=http://host/x", "a URL instead of a path"),
             ("a=tcp server_name=web", "an HTTP option without HTTP"),
+            ("a=tcp address=127.0.0.1", "an address without a port"),
             ("a=tcp port=0", "no valid port"),
             ("a=tcp timeout=5", "no unit"),
             ("a=tcp timeout=0s", "too short a timeout"),

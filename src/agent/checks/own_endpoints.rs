@@ -157,7 +157,8 @@ async fn run_check(check: &Arc<EndpointCheck>, handle: &Handle) -> Infallible {
                 Err(failure) => tracing::warn!(
                     %endpoint, error = failure.detail,
                     "the endpoint fails its check, so clients are not sent to it: \
-                     start its service, or correct --endpoint or --endpoint-check"
+                     start its service, or correct --endpoint or --endpoint-check; behind a \
+                     published port, give the check the option address=127.0.0.1:PORT"
                 ),
             }
             logged = state;
@@ -207,12 +208,13 @@ async fn probe(check: &EndpointCheck, endpoints: &Endpoints) -> Result<(), Failu
     let (host, _port) = endpoint
         .rsplit_once(':')
         .ok_or_else(|| without_address("the port is missing"))?;
-    let address = match check.port {
+    let published = match check.port {
         Some(port) => format!("{host}:{port}"),
         None => endpoint.clone(),
     };
+    let address = check.local_address.as_ref().unwrap_or(&published);
 
-    let probing = Box::pin(probe_address(check, host, &address));
+    let probing = Box::pin(probe_address(check, address, host, &published));
     let result = timeout(check.timeout, probing).await.unwrap_or_else(|_| {
         let detail = format!("no response within {:?}", check.timeout);
         Err(Failure::new(FailureKind::Timeout, detail))
@@ -220,7 +222,13 @@ async fn probe(check: &EndpointCheck, endpoints: &Endpoints) -> Result<(), Failu
     result.map_err(|Failure { kind, detail }| Failure::new(kind, format!("{address}: {detail}")))
 }
 
-async fn probe_address(check: &EndpointCheck, host: &str, address: &str) -> Result<(), Failure> {
+/// Connects to `address`, and asks for the `published` one, as a client would.
+async fn probe_address(
+    check: &EndpointCheck,
+    address: &str,
+    host: &str,
+    published: &str,
+) -> Result<(), Failure> {
     let stream = TcpStream::connect(address)
         .await
         .map_err(|error| Failure::of_connection(&error))?;
@@ -229,7 +237,7 @@ async fn probe_address(check: &EndpointCheck, host: &str, address: &str) -> Resu
     };
 
     let server_name = http.server_name.as_deref();
-    let host_header = server_name.unwrap_or(address);
+    let host_header = server_name.unwrap_or(published);
     if http.uses_tls {
         let stream =
             connect_for_check(stream, server_name.unwrap_or(host), http.ca_file.as_deref())

@@ -14,7 +14,7 @@ use chronik_core::{
     membership::{Membership, ReservedTag},
     mode::shows_server,
     node::NodeId,
-    view::{View, announced_check, check_failures, check_results},
+    view::{View, announced_check, check_failures, check_results, endpoint_ips},
 };
 use chronik_rules::planner::SharedState;
 use tokio::sync::watch;
@@ -166,6 +166,11 @@ impl Publisher {
             *self.channels.is_draining.borrow(),
         );
         let failures = check_failures::encode(self.channels.endpoint_checks.borrow().failures());
+        let endpoint_ips = endpoint_ips::encode(
+            &machine.gossip().own_metadata().endpoints,
+            &self.channels.resolved_names.borrow(),
+            machine.me().addr().ip(),
+        );
         let events = self.channels.user_events.tag.borrow().clone();
         let tags = [
             (ReservedTag::Events, events.as_deref()),
@@ -173,6 +178,7 @@ impl Publisher {
             (ReservedTag::Checks, checks.as_deref()),
             (ReservedTag::CheckFailures, failures.as_deref()),
             (ReservedTag::CheckSpecs, check_specs.as_deref()),
+            (ReservedTag::EndpointIps, endpoint_ips.as_deref()),
         ];
         machine.set_tags(tags, now);
         machine.set_cloud_tags(&self.channels.cloud_tags.borrow(), now);

@@ -54,6 +54,8 @@ impl ViewDriver {
             membership: machine.membership(),
             has_joined: gossip.joined(),
             is_stale: gossip.is_stale(now),
+            silent_at: gossip.silent_at(now),
+            is_unreachable: &|member| gossip.is_unreachable(member.id),
             has_proven_address: &|member| gossip.has_proven_address(member),
             providers: &channels.seeds.borrow(),
             has_clients: *channels.has_clients.borrow(),

@@ -51,7 +51,7 @@ use super::{
     timing_profiles::Timing,
 };
 use crate::{
-    membership::Metadata,
+    membership::{MemberStatus, Metadata},
     node::{NodeId, Role},
     wire::{Kind, MemberKeys},
 };
@@ -268,6 +268,10 @@ impl GossipComponents {
             // time.
             if let Some(until) = self.detector.record_change(change, &self.timing, now) {
                 self.timers.schedule(until, TimerEvent::RefreshDegraded(id));
+                if change.after.status == MemberStatus::Alive {
+                    self.actions
+                        .defer([Action::CheckAddress(change.after.peer)]);
+                }
             }
             self.members
                 .set_degraded(id, self.detector.is_degraded(id, now));
@@ -317,6 +321,7 @@ impl GossipComponents {
                 self.detector
                     .suspect_declared(&member.peer, member.incarnation, &context, &mut out)
             }
+            Action::CheckAddress(member) => self.detector.check_address(member, &context, &mut out),
             Action::HandleOwnEntry(claim) => self.handle_own_entry(claim, &mut out, now),
             Action::HandleForeignGeneration(proof) => {
                 self.handle_foreign_generation(&proof, &mut out, now)

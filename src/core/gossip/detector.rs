@@ -37,7 +37,7 @@ use rand::{rngs::StdRng, seq::IteratorRandom as _};
 pub(super) use self::probe::{PathStats, Transport};
 use self::{
     confirmations::Confirmations,
-    extra_probe::{ExtraProbes, ProbeAnswer, ProbePurpose},
+    extra_probe::{ExtraProbes, ProbeAnswer, ProbeFailure, ProbePurpose},
     flapping::FlapDetector,
     local_health::LocalHealthScore,
     one_way_link::OneWayDetector,
@@ -73,6 +73,8 @@ use crate::{membership::MemberStatus, node::NodeId};
 
 /// Number of members that must ignore a request for an indirect probe for its failure to start a sweep.
 const MIN_SILENT_HELPERS: u32 = 2;
+/// Number of probe periods without any message that count as a silence. Each period normally brings two.
+const SILENT_PERIODS: u32 = 3;
 /// Number of open probes and suspicions at which a sweep pauses, and other nodes' declarations are left to it. Each
 /// suspicion sends packets until it ends.
 const MAX_PENDING: usize = 96;
@@ -121,6 +123,8 @@ pub(super) struct Detector {
     one_way: OneWayDetector,
     flapping: FlapDetector,
     health: LocalHealthScore,
+    /// The end of the last period in which this node heard from nobody.
+    silent_at: Option<Instant>,
     /// Number of suspicions that this node has opened since startup.
     suspicions: u64,
 }
@@ -918,6 +922,22 @@ impl Detector {
         self.probes.record_sent(sent, members, now);
     }
 
+    /// Returns the last time at which this node had heard from none of the live members for a while.
+    pub(super) fn silent_at(&self, context: &GossipContext<'_>) -> Option<Instant> {
+        let silence = context.members.silence(context.now).unwrap_or_default();
+        let is_silent = silence >= context.timing.probe_period * SILENT_PERIODS;
+
+        if is_silent && context.others() > 0 {
+            return Some(context.now);
+        }
+        self.silent_at
+    }
+
+    /// Notes the end of a silence, if there was one. Call it before a message is recorded as a contact.
+    pub(super) fn end_silence(&mut self, context: &GossipContext<'_>) {
+        self.silent_at = self.silent_at(context);
+    }
+
     /// Records a received SWIM message, which may acknowledge the regular probe or an extra one. Returns the round-trip
     /// time if it is the first UDP ack for the current probe.
     pub(super) fn record_received(
@@ -956,6 +976,7 @@ impl Detector {
         let ProbeAnswer { target, reach, rtt } = answer;
         self.probes.record_path(target.id, reach, rtt);
         self.sweeps.record_answer(&target.id);
+        self.one_way.handle_answer(target.id, context);
         // A pause abandons all extra probes, so this one was sent after it.
         if let Some(check) = &mut self.pause_check {
             check.record_answer(target.id);
@@ -1058,6 +1079,29 @@ impl Detector {
         self.one_way.unreachable_members()
     }
 
+    pub(super) fn is_unreachable(&self, id: &NodeId) -> bool {
+        self.one_way.is_unreachable(id)
+    }
+
+    /// Probes a flapping member that has just refuted a suspicion, if it has never answered this node. Its advertised
+    /// address may be wrong, which the regular probes would take minutes to show in a large cluster.
+    pub(super) fn check_address(
+        &mut self,
+        member: Peer,
+        context: &GossipContext<'_>,
+        out: &mut Vec<Action>,
+    ) {
+        let has_answered = self.probes.path_stats(&member.id).reach.is_some();
+        let is_decided = has_answered || self.one_way.is_unreachable(&member.id);
+        if is_decided || self.pending() >= max_pending(context) {
+            return;
+        }
+
+        self.extra_probes.forget_if_expired(&member.id);
+        self.extra_probes
+            .start(member, ProbePurpose::CheckAddress, context, out);
+    }
+
     /// Starts this period's probe of a member of another datacenter, if one is scheduled.
     pub(super) fn start_remote_probe(
         &mut self,
@@ -1093,9 +1137,12 @@ impl Detector {
         let failure = self
             .extra_probes
             .advance(probe, self.health, context, rng, out);
-        // A failure is returned only if it suggests that more members have failed. It starts or extends a sweep.
-        if let Some(failure) = failure {
-            self.sweeps.record_failed_probe(failure.outage, context.now);
+        match failure {
+            Some(ProbeFailure::Wider { outage }) => {
+                self.sweeps.record_failed_probe(outage, context.now);
+            }
+            Some(ProbeFailure::Address(target)) => self.one_way.handle_miss(target, context),
+            None => {}
         }
     }
 
@@ -1180,6 +1227,11 @@ impl Detector {
             self.sweeps.record_failure(timing, now);
         } else if before == MemberStatus::Suspect && after == MemberStatus::Alive {
             self.sweeps.record_refutation();
+        }
+
+        // A restart may have corrected the address, or published the port.
+        if change.before.peer.epoch() != change.after.peer.epoch() {
+            self.one_way.forget(&change.after.peer.id);
         }
 
         self.flapping.record_change(change, timing.suspicion, now)

@@ -271,6 +271,8 @@ impl Gossip {
     /// must then run `dispatch`.
     fn apply_packet(&mut self, packet: &SwimPacket<'_>, transport: Transport, now: Instant) {
         let sender = packet.header.src;
+        let context = gossip_context!(self.parts, now);
+        self.parts.detector.end_silence(&context);
         self.parts.members.record_contact(sender, now);
 
         let mut out = Vec::new();

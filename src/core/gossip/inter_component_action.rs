@@ -36,6 +36,8 @@ pub(super) enum Action {
     MergeMembers(Vec<MemberState>, Dissemination),
     /// Suspects or probes a member because another node's member list shows it as failed, or as suspect at a rejoin.
     SuspectDeclared(MemberState),
+    /// Tests whether a flapping member can be reached at its advertised address.
+    CheckAddress(Peer),
     /// Handles the entry that another node's member list has for this node, and refutes it if it wrongly shows this
     /// node as suspect or failed.
     HandleOwnEntry(MemberState),

@@ -14,10 +14,11 @@ use crate::{
 pub(super) const MAX_EAGERLY_REFRESHED_MEMBERS: usize = 16;
 
 /// The reserved tags that may change often, and that no evaluation reads.
-const UNREAD_TAGS: [ReservedTag; 4] = [
+const UNREAD_TAGS: [ReservedTag; 5] = [
     ReservedTag::CheckFailures,
     ReservedTag::CheckSpecs,
     ReservedTag::Checks,
+    ReservedTag::EndpointIps,
     ReservedTag::Events,
 ];
 /// The reserved tags by which any member can affect what is known about the voters.

@@ -38,6 +38,8 @@ reserved_tags! {
     Detach = "chronik.detach",
     /// Set by an agent that `eject` stops. Its server runs and restarts without it.
     Ejected = "chronik.ejected",
+    /// The IP addresses of the endpoints that name another host.
+    EndpointIps = "chronik.endpoint_ips",
     /// The user events that the agent has recently sent, as JSON.
     Events = "chronik.events",
     /// The id that a migrated node had before ids were derived from keys.

@@ -2,7 +2,6 @@
 
 use std::{
     collections::BTreeMap,
-    iter,
     net::SocketAddr,
     time::{Duration, Instant},
 };
@@ -21,8 +20,10 @@ use crate::{
 
 /// The time allowed for a host's first response, beyond two round trips. A dead host stays listed at most this much longer.
 const FIRST_RESPONSE_TIME: Duration = Duration::from_millis(250);
-/// After this many probes of its agent without a response on any port, about 15 s, a host may have lost its address.
-const MAX_SILENT_ROUNDS: u32 = 8;
+/// A first response that takes this long answers a repeated SYN, which Linux sends after a second. The address was vacant.
+const LATE_RESPONSE_TIME: Duration = Duration::from_millis(900);
+/// A port at which no server listens: that of the obsolete TCPMUX.
+pub(super) const CLOSED_PORT: u16 = 1;
 
 /// What the gossip port shows about the agent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,13 +38,18 @@ pub(super) enum AgentState {
 pub(super) struct Absence {
     member: NodeId,
     rtt: Duration,
-    pub(super) agent: AgentState,
+    agent: AgentState,
     agent_probes: ProbeSeries,
+    /// One probe of a port that must be closed.
+    proxy_test: ProbeSeries,
+    /// True if a proxy accepts connections to any port of the host, as in a service mesh.
+    pub(super) is_behind_proxy: bool,
     /// The endpoints that were usable when the agent was last heard.
     endpoints: BTreeMap<EndpointName, EndpointProbes>,
     first_probe_at: Option<Instant>,
     has_responded: bool,
-    silent_rounds: u32,
+    /// True if the last probe of the gossip port has had no response.
+    is_agent_silent: bool,
 }
 
 impl Absence {
@@ -78,16 +84,29 @@ impl Absence {
             }
         }
 
+        let mut closed_port = member.addr;
+        closed_port.set_port(CLOSED_PORT);
+
         Self {
             member: member.id,
             rtt: member.rtt.unwrap_or_default(),
             agent: AgentState::Unknown,
             agent_probes: ProbeSeries::new(member.addr, ProbeKind::Agent, now),
+            proxy_test: ProbeSeries::new(closed_port, ProbeKind::Port, now),
+            is_behind_proxy: false,
             endpoints,
             first_probe_at: None,
             has_responded: false,
-            silent_rounds: 0,
+            is_agent_silent: false,
         }
+    }
+
+    pub(super) fn agent(&self) -> AgentState {
+        // A proxy closes or holds a connection whether or not the host exists.
+        if self.is_behind_proxy && self.agent != AgentState::Stopped {
+            return AgentState::Unknown;
+        }
+        self.agent
     }
 
     /// Returns the finding for each endpoint. That of a silent host does not stay pending until its probe times out.
@@ -118,7 +137,7 @@ impl Absence {
     /// Starts a probe that is due, and gives it this `number`.
     pub(super) fn poll_probe(&mut self, number: u64, now: Instant) -> Option<Probe> {
         let of_endpoints = self.endpoints.values_mut().map(|probes| &mut probes.series);
-        let mut all = of_endpoints.chain(iter::once(&mut self.agent_probes));
+        let mut all = of_endpoints.chain([&mut self.agent_probes, &mut self.proxy_test]);
         let series = all.find(|series| series.due_at().is_some_and(|at| at <= now))?;
 
         series.start(number, now);
@@ -139,43 +158,51 @@ impl Absence {
         &mut self,
         number: u64,
         outcome: ProbeOutcome,
-        is_cut_off: bool,
+        now: Instant,
     ) -> bool {
         let endpoint = self
             .endpoints
             .values_mut()
             .find(|probes| probes.series.awaits(number));
-        let mut is_news = if let Some(probes) = endpoint {
+        let is_news = if let Some(probes) = endpoint {
             let before = probes.finding;
-            probes.handle_outcome(outcome, is_cut_off);
+            probes.handle_outcome(outcome, self.is_behind_proxy);
             if probes.finding == Finding::Down && before != Finding::Down {
                 log_failure(probes.series.addr, outcome);
             }
             probes.finding != before
         } else if self.agent_probes.awaits(number) {
             let before = self.agent;
-            self.handle_agent_outcome(outcome, is_cut_off);
+            self.handle_agent_outcome(outcome);
             self.agent != before
+        } else if self.proxy_test.awaits(number) {
+            self.handle_proxy_test(outcome);
+            self.is_behind_proxy
         } else {
             return false;
         };
 
-        if outcome != ProbeOutcome::Unreachable {
-            is_news |= !self.has_responded;
-            self.has_responded = true;
-            self.silent_rounds = 0;
+        let is_first_response = outcome != ProbeOutcome::Unreachable && !self.has_responded;
+        if is_first_response {
+            self.handle_first_response(now);
         }
-        is_news
+        is_news || is_first_response
     }
 
     /// Returns true if no further probe can show that the same services work.
     pub(super) fn is_hopeless(&self) -> bool {
-        let may_have_lost_address = self.silent_rounds >= MAX_SILENT_ROUNDS;
         let has_no_service = self
             .endpoints
             .values()
             .all(|probes| probes.series.has_ended());
-        may_have_lost_address || (has_no_service && self.agent == AgentState::Stopped)
+        has_no_service && (self.agent == AgentState::Stopped || self.is_agent_silent)
+    }
+
+    /// `cut_off_at` is the last time at which this agent was cut off.
+    pub(super) fn give_up_vacated_endpoints(&mut self, cut_off_at: Option<Instant>) {
+        for probes in self.endpoints.values_mut() {
+            probes.give_up_if_vacated(cut_off_at);
+        }
     }
 
     pub(super) fn give_up_endpoints(&mut self) {
@@ -187,9 +214,27 @@ impl Absence {
     pub(super) fn give_up(&mut self) {
         self.give_up_endpoints();
         self.agent_probes.end();
+        self.proxy_test.end();
     }
 
-    fn handle_agent_outcome(&mut self, outcome: ProbeOutcome, is_cut_off: bool) {
+    fn handle_first_response(&mut self, now: Instant) {
+        self.has_responded = true;
+
+        let allowed = LATE_RESPONSE_TIME + 2 * self.rtt;
+        if self.first_probe_at.is_some_and(|at| now >= at + allowed) {
+            self.give_up_endpoints();
+        }
+    }
+
+    fn handle_proxy_test(&mut self, outcome: ProbeOutcome) {
+        self.is_behind_proxy =
+            matches!(outcome, ProbeOutcome::Connected | ProbeOutcome::Open { .. });
+        self.proxy_test.end();
+    }
+
+    fn handle_agent_outcome(&mut self, outcome: ProbeOutcome) {
+        self.is_agent_silent = outcome == ProbeOutcome::Unreachable;
+
         match outcome {
             ProbeOutcome::Connected => return,
             ProbeOutcome::Refused => self.agent = AgentState::Stopped,
@@ -200,12 +245,6 @@ impl Absence {
                 self.agent = AgentState::Running
             }
             ProbeOutcome::Unreachable => {
-                // If the host has outlived its agent, and the others are silent too, the fault is probably here.
-                let is_excused = is_cut_off && self.has_responded;
-                if !is_excused {
-                    self.silent_rounds += 1;
-                }
-
                 // The other states stay. A frozen agent's port falls silent once its backlog is full.
                 if self.agent == AgentState::Running {
                     self.agent = AgentState::Unknown;
@@ -217,7 +256,7 @@ impl Absence {
 
     fn series(&self) -> impl Iterator<Item = &ProbeSeries> {
         let of_endpoints = self.endpoints.values().map(|probes| &probes.series);
-        of_endpoints.chain(iter::once(&self.agent_probes))
+        of_endpoints.chain([&self.agent_probes, &self.proxy_test])
     }
 }
 

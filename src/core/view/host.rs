@@ -35,9 +35,21 @@ pub(super) struct Situation {
     pub(super) is_alone: bool,
     /// The last time at which this agent heard from nobody, so that gossip's `alive` meant nothing.
     pub(super) deaf_at: Option<Instant>,
+    /// The same for a silence that was too short to matter to gossip, but long enough to make a probe fail.
+    pub(super) silent_at: Option<Instant>,
     pub(super) probes_services: bool,
     pub(super) min_probe_interval: Duration,
     pub(super) now: Instant,
+}
+
+impl Situation {
+    /// Returns the last time at which a failed probe may have been this agent's own fault.
+    fn cut_off_at(&self) -> Option<Instant> {
+        if self.is_cut_off {
+            return Some(self.now);
+        }
+        self.silent_at
+    }
 }
 
 #[derive(Debug)]
@@ -54,6 +66,8 @@ pub(super) struct Host {
     /// may have been reused.
     is_familiar: bool,
     has_proven_address: bool,
+    /// True if no agent reaches its advertised address, and nothing has ever shown that the address is its own.
+    is_misaddressed: bool,
     /// True if another agent has taken over its address.
     pub(super) is_replaced: bool,
     /// True if the operator keeps its server, usually because a verdict would reveal a hang.
@@ -78,6 +92,7 @@ impl Host {
             has_proven_address: is_remembered
                 && member.status != MemberStatus::Alive
                 && !is_link_local(member.addr.ip()),
+            is_misaddressed: false,
             is_replaced: false,
             is_confirmed: false,
             absent_since: None,
@@ -124,7 +139,12 @@ impl Host {
             self.has_proven_address || (inputs.has_proven_address)(&self.member);
         self.is_confirmed = inputs.confirmed_servers.contains(&self.member.id);
 
-        if self.member.id == inputs.me.id || self.is_agent_alive(situation) {
+        let is_unreachable = (inputs.is_unreachable)(&self.member);
+        self.is_misaddressed = is_unreachable && !self.has_proven_address;
+
+        // At an address that is the member's own, a firewall may block only gossip, so probes decide.
+        let is_present = !is_unreachable && self.is_agent_alive(situation);
+        if self.member.id == inputs.me.id || is_present || self.is_misaddressed {
             self.end_absence();
             return;
         }
@@ -150,21 +170,26 @@ impl Host {
             self.absence = Some(Box::new(absence));
         }
 
-        if let Some(absence) = &mut self.absence
-            && (!may_stay || absence.is_hopeless())
-        {
-            if self.member.status.is_active() {
-                absence.give_up_endpoints();
-            } else {
-                absence.give_up();
-            }
+        let Some(absence) = &mut self.absence else {
+            return;
+        };
+        absence.give_up_vacated_endpoints(situation.cut_off_at());
+        if may_stay && !absence.is_hopeless() {
+            return;
+        }
+
+        if self.member.status.is_active() {
+            absence.give_up_endpoints();
+        } else {
+            absence.give_up();
+            self.is_familiar = false;
         }
     }
 
     /// Returns the host's entry in the view, if it has one. `has_lost_only_gossip` is true if this agent is cut off,
     /// but reaches the services of other hosts.
     pub(super) fn usable(&self, has_lost_only_gossip: bool, now: Instant) -> Option<UsableMember> {
-        if self.is_replaced {
+        if self.is_replaced || self.is_misaddressed {
             return None;
         }
         let is_active = self.member.status.is_active();
@@ -176,7 +201,7 @@ impl Host {
         }
 
         if self.announced.endpoints.is_empty() {
-            let is_running = is_active && absence.agent == AgentState::Running;
+            let is_running = is_active && absence.agent() == AgentState::Running;
             let is_last_known = has_lost_only_gossip && self.is_unaccounted_for();
             return (is_running || is_last_known).then(|| self.announced.clone());
         }
@@ -289,12 +314,18 @@ impl Host {
     fn shows_life(&self, finding: Finding, now: Instant) -> bool {
         match finding {
             Finding::Responding | Finding::Elsewhere => true,
-            // What has frozen the agent has probably frozen the whole host.
-            Finding::Open => {
-                self.agent() != AgentState::Frozen || self.is_confirmed || self.is_in_grace(now)
-            }
+            Finding::Open => self.trusts_open_port() || self.is_confirmed || self.is_in_grace(now),
             Finding::Pending | Finding::Down => false,
         }
+    }
+
+    /// A proxy opens every port, and what has frozen the agent has probably frozen the whole host.
+    fn trusts_open_port(&self) -> bool {
+        let is_behind_proxy = self
+            .absence
+            .as_ref()
+            .is_some_and(|absence| absence.is_behind_proxy);
+        !is_behind_proxy && self.agent() != AgentState::Frozen
     }
 
     fn findings(&self, now: Instant) -> impl Iterator<Item = Finding> {
@@ -308,7 +339,7 @@ impl Host {
     fn agent(&self) -> AgentState {
         self.absence
             .as_ref()
-            .map_or(AgentState::Unknown, |absence| absence.agent)
+            .map_or(AgentState::Unknown, |absence| absence.agent())
     }
 
     fn end_absence(&mut self) {

@@ -1,6 +1,6 @@
 //! Defines what the view is derived from, apart from its own probes.
 
-use std::{collections::BTreeSet, fmt, sync::Arc};
+use std::{collections::BTreeSet, fmt, sync::Arc, time::Instant};
 
 use crate::{
     discovery::ProviderSeeds,
@@ -16,6 +16,10 @@ pub struct ViewInputs<'a> {
     pub has_joined: bool,
     /// True if gossip may be outdated, as after a pause or without any message.
     pub is_stale: bool,
+    /// The last time at which this agent heard from nobody, even for only a second.
+    pub silent_at: Option<Instant>,
+    /// Tells whether a member's agent runs, but cannot be reached at the address that it advertises.
+    pub is_unreachable: &'a dyn Fn(&Member) -> bool,
     /// Tells whether a member has shown that it receives what is sent to the address that it advertises.
     pub has_proven_address: &'a dyn Fn(&Member) -> bool,
     pub providers: &'a [Arc<ProviderSeeds>],

@@ -60,9 +60,16 @@ impl ProbeSeries {
         matches!(self.stage, Stage::Running { number, .. } if number == probe_number)
     }
 
+    fn running_since(&self) -> Option<Instant> {
+        match self.stage {
+            Stage::Running { since, .. } => Some(since),
+            Stage::DueAt(_) | Stage::Ended => None,
+        }
+    }
+
     /// Schedules the next probe, counting from the start of the one that has ended.
     pub(super) fn repeat_after(&mut self, interval: Duration) {
-        if let Stage::Running { since, .. } = self.stage {
+        if let Some(since) = self.running_since() {
             self.interval = interval;
             self.stage = Stage::DueAt(since + interval);
         }
@@ -97,9 +104,10 @@ pub(super) struct EndpointProbes {
     min_interval: Duration,
     max_interval: Duration,
     is_at_own_address: bool,
-    /// True if the service has worked during this absence, and has not been seen to stop. Otherwise only its full check
-    /// can bring it back, because another server may listen there now.
-    is_same_service: bool,
+    /// True if a probe has succeeded during this absence. A later one proves nothing without that.
+    has_worked: bool,
+    /// The start of a probe that has found nobody at the port, so that another server may listen there next.
+    vacant_at: Option<Instant>,
     /// True if the member's own check has just passed, and this agent's never has. The page may be only for its own host.
     may_hide_page: bool,
     seen_connections: u32,
@@ -144,43 +152,32 @@ impl EndpointProbes {
             min_interval,
             max_interval,
             is_at_own_address: named.is_some_and(|ip| ip == agent.ip() || ip.is_unspecified()),
-            is_same_service: false,
+            has_worked: false,
+            vacant_at: None,
             may_hide_page: was_listed,
             seen_connections: 0,
         })
     }
 
-    pub(super) fn handle_outcome(&mut self, outcome: ProbeOutcome, is_cut_off: bool) {
-        let is_first = self.finding == Finding::Pending;
-        let is_trusted = is_first || self.is_same_service;
-        let may_be_elsewhere =
-            !self.is_at_own_address && (is_first || self.finding == Finding::Elsewhere);
-
-        self.finding = match outcome {
-            ProbeOutcome::Connected => return,
-            ProbeOutcome::Status(200..=399) if self.has_full_check() => Finding::Responding,
-            ProbeOutcome::Status(status) if is_trusted && self.tolerates(status) => {
-                Finding::Responding
-            }
-            ProbeOutcome::Open { .. } if is_trusted => Finding::Open,
-            ProbeOutcome::Refused if may_be_elsewhere => Finding::Elsewhere,
-            ProbeOutcome::Status(_)
-            | ProbeOutcome::Open { .. }
-            | ProbeOutcome::Closed
-            | ProbeOutcome::Hung
-            | ProbeOutcome::Refused
-            | ProbeOutcome::Unreachable => Finding::Down,
-        };
-
-        if matches!(self.finding, Finding::Responding | Finding::Open) {
-            self.is_same_service = true;
+    /// Records the outcome of a probe. Behind a proxy, a closed port or a dead host can cause any kind of failure.
+    pub(super) fn handle_outcome(&mut self, outcome: ProbeOutcome, is_behind_proxy: bool) {
+        if outcome == ProbeOutcome::Connected {
+            return;
         }
+
+        self.finding = self.judge(outcome);
+        self.has_worked |= matches!(self.finding, Finding::Responding | Finding::Open);
+
+        let has_found_nobody = matches!(
+            outcome,
+            ProbeOutcome::Refused | ProbeOutcome::Unreachable | ProbeOutcome::Closed
+        );
+        if self.finding == Finding::Down && (has_found_nobody || is_behind_proxy) {
+            self.vacant_at = self.vacant_at.or(self.series.running_since());
+        }
+
         if matches!(outcome, ProbeOutcome::Status(200..=399)) {
             self.may_hide_page = false;
-        }
-        // An agent that is cut off would never hear that the service has restarted.
-        if outcome == ProbeOutcome::Refused && !is_cut_off {
-            self.is_same_service = false;
         }
         if matches!(outcome, ProbeOutcome::Open { was_seen: true }) {
             self.seen_connections += 1;
@@ -188,16 +185,43 @@ impl EndpointProbes {
         self.schedule_next();
     }
 
+    /// Ends the probes of a port that was vacant, unless this agent has been cut off since. It would then not hear of
+    /// the member's return, and the fault may have been its own.
+    pub(super) fn give_up_if_vacated(&mut self, cut_off_at: Option<Instant>) {
+        if let Some(vacant_at) = self.vacant_at.take()
+            && cut_off_at.is_none_or(|at| at < vacant_at)
+        {
+            self.give_up();
+        }
+    }
+
     pub(super) fn give_up(&mut self) {
         self.finding = Finding::Down;
         self.series.end();
     }
 
+    fn judge(&self, outcome: ProbeOutcome) -> Finding {
+        let is_elsewhere = self.finding == Finding::Elsewhere;
+        let may_be_elsewhere = self.finding == Finding::Pending && !self.is_at_own_address;
+
+        match outcome {
+            ProbeOutcome::Refused if is_elsewhere || may_be_elsewhere => Finding::Elsewhere,
+            _ if is_elsewhere || self.vacant_at.is_some() => Finding::Down,
+            ProbeOutcome::Status(status) if self.passes(status) => Finding::Responding,
+            ProbeOutcome::Open { .. } => Finding::Open,
+            ProbeOutcome::Connected
+            | ProbeOutcome::Status(_)
+            | ProbeOutcome::Closed
+            | ProbeOutcome::Hung
+            | ProbeOutcome::Refused
+            | ProbeOutcome::Unreachable => Finding::Down,
+        }
+    }
+
     fn schedule_next(&mut self) {
         let is_down = self.finding == Finding::Down;
-        let can_return = self.is_same_service || self.has_full_check();
 
-        if self.seen_connections >= MAX_SEEN_CONNECTIONS || (is_down && !can_return) {
+        if self.seen_connections >= MAX_SEEN_CONNECTIONS || (is_down && !self.has_worked) {
             self.give_up();
         } else if is_down {
             self.series.repeat_after(CHECK_INTERVAL);
@@ -207,16 +231,16 @@ impl EndpointProbes {
         }
     }
 
-    fn has_full_check(&self) -> bool {
-        matches!(&self.series.kind, ProbeKind::Http { check, .. } if check.path.is_some())
-    }
-
     /// Returns true for a status that is no sign of a fault.
-    fn tolerates(&self, status: u16) -> bool {
+    fn passes(&self, status: u16) -> bool {
+        let has_path =
+            matches!(&self.series.kind, ProbeKind::Http { check, .. } if check.path.is_some());
+
         // Without the check's path, only a proxy's report of a missing backend means anything.
-        if !self.has_full_check() {
+        if !has_path {
             return !matches!(status, 502..=504);
         }
-        matches!(status, 401 | 403 | 429) || (self.may_hide_page && matches!(status, 400..=499))
+        matches!(status, 200..=399 | 401 | 403 | 429)
+            || (self.may_hide_page && matches!(status, 400..=499))
     }
 }

@@ -10,10 +10,11 @@ use std::{
 use super::{
     Completeness::{self, Complete, CutOff, Joining},
     UsableMember, ViewInputs, ViewTracker,
+    absence::CLOSED_PORT,
     list_pacer::Activity::{AfterFailure, Calm, Unsettled},
     probe::{
         Probe, ProbeKind,
-        ProbeOutcome::{self, Connected, Hung, Refused, Status, Unreachable},
+        ProbeOutcome::{self, Closed, Connected, Hung, Refused, Status, Unreachable},
     },
 };
 use crate::{
@@ -466,30 +467,107 @@ fn agent_without_a_network_drops_all_members_at_the_same_time() {
 }
 
 #[test]
-fn only_a_full_check_brings_a_stopped_service_back() {
-    for (check, outcome, returns) in [
-        ("web=http/health", Status(200), true),
-        ("web=http/health", Status(403), false),
-        ("web=https/health", OPEN, false),
-        ("web=http", Status(200), false),
-        ("web=tcp", OPEN, false),
+fn service_returns_without_its_agent_only_if_its_port_has_stayed_open() {
+    for (check, success, failure, is_behind_proxy, returns) in [
+        ("web=http/health", Status(200), Status(503), false, true),
+        ("web=http/health", Status(200), Hung, false, true),
+        ("web=http/health", Status(200), Refused, false, false),
+        ("web=http/health", Status(200), Unreachable, false, false),
+        ("web=http/health", Status(200), Closed, false, false),
+        ("web=http/health", Status(200), Status(503), true, false),
+        ("web=http/health", Status(200), Hung, true, false),
+        ("web=http", Status(200), Refused, false, false),
+        ("web=tcp", OPEN, Refused, false, false),
     ] {
         let mut agent = TestAgent::with_live_peers([2, 3]);
         agent.announce_check(3, check);
-        agent.service_probe_result = outcome;
+        agent.is_behind_proxy = is_behind_proxy;
+        agent.service_probe_result = success;
         agent.set_peer_status(3, Failed);
 
-        agent.service_probe_result = Refused;
-        agent.advance_seconds(3);
-        agent.service_probe_result = outcome;
+        agent.service_probe_result = failure;
+        agent.advance_seconds(1);
+        agent.service_probe_result = success;
         agent.advance_seconds(3);
 
-        assert_eq!(
-            agent.view_members().contains(&3),
-            returns,
-            "{check}: {outcome:?}"
-        );
+        let case = format!("{check}: {failure:?}, proxy: {is_behind_proxy}");
+        assert_eq!(agent.tracker.is_listed(id(3)), returns, "{case}");
     }
+}
+
+#[test]
+fn failed_probe_is_excused_by_a_silence_only_if_that_was_not_over_before() {
+    for (silence_after_seconds, returns) in [(0, false), (1, true)] {
+        let mut agent = TestAgent::with_live_peers([2, 3]);
+        agent.set_peer_status(3, Failed);
+
+        agent.silent_at = Some(agent.now + Duration::from_secs(silence_after_seconds));
+        agent.service_probe_result = Unreachable;
+        agent.advance_seconds(1);
+        agent.service_probe_result = OPEN;
+        agent.advance_seconds(2);
+
+        assert_eq!(agent.tracker.is_listed(id(3)), returns);
+    }
+}
+
+#[test]
+fn host_that_answers_only_a_repeated_syn_is_not_the_member() {
+    for (delay_ms, stays) in [(899, true), (900, false)] {
+        let mut agent = TestAgent::with_live_peers([2, 3]);
+        agent.member(3).status = Failed;
+        agent.update_tracker();
+        let probes = agent.tracker.poll_probes(agent.now);
+
+        agent.now += Duration::from_millis(delay_ms);
+        agent.tracker.handle_probe(probes[0].id, OPEN, agent.now);
+        agent.update_tracker();
+
+        assert_eq!(agent.tracker.is_listed(id(3)), stays, "{delay_ms} ms");
+    }
+}
+
+#[test]
+fn open_port_behind_a_proxy_keeps_an_endpoint_for_only_five_seconds() {
+    let mut agent = TestAgent::with_live_peers([2, 3]);
+    agent.is_behind_proxy = true;
+
+    agent.set_peer_status(3, Failed);
+    agent.advance_seconds(4);
+    assert_eq!(agent.view_members(), [THIS_AGENT, 2, 3]);
+
+    agent.advance_seconds(1);
+    assert_eq!(agent.view_members(), [THIS_AGENT, 2]);
+}
+
+#[test]
+fn unreachable_member_is_probed_only_at_an_address_that_is_its_own() {
+    for is_proven in [true, false] {
+        let mut agent = TestAgent::with_live_peers([2]);
+        agent.are_addresses_proven = is_proven;
+        agent.unreachable.insert(id(3));
+
+        for status in [Alive, Failed] {
+            agent.set_peer_status(3, status);
+            agent.advance_seconds(10);
+
+            assert_eq!(agent.tracker.is_listed(id(3)), is_proven, "{status:?}");
+            assert_eq!(agent.started.is_empty(), !is_proven, "{status:?}");
+        }
+    }
+}
+
+#[test]
+fn late_record_does_not_bring_a_departed_member_back() {
+    let mut agent = TestAgent::with_live_peers([2, 3]);
+    agent.service_probe_result = Unreachable;
+    agent.set_peer_status(3, Left);
+
+    agent.service_probe_result = Status(200);
+    agent.announce_check(3, "web=http/health");
+    agent.advance_seconds(3);
+
+    assert_eq!(agent.view_members(), [THIS_AGENT, 2]);
 }
 
 #[test]
@@ -771,7 +849,7 @@ fn probe_asks_for_an_update_only_if_its_outcome_is_news() {
     for (service_outcome, agent_outcome, is_news) in [
         (OPEN, Refused, false),
         (Refused, Refused, true),
-        (OPEN, ProbeOutcome::Closed, true),
+        (OPEN, Closed, true),
     ] {
         let mut agent = TestAgent::with_live_peers([2, 3]);
         agent.gossip_probe_result = Refused;
@@ -813,26 +891,6 @@ fn probe_interval_grows_to_two_seconds_or_to_five_without_a_check() {
             agent.update_view();
             assert_eq!(agent.service_probes().len(), 1, "{check}: {steps}");
         }
-    }
-}
-
-#[test]
-fn service_returns_by_itself_only_if_its_host_was_silent_for_less_than_fifteen_seconds() {
-    for (silent_seconds, returns) in [(13, true), (15, false)] {
-        let mut agent = TestAgent::with_live_peers([2, 3]);
-        agent.announce_check(3, "web=http/health");
-        agent.service_probe_result = Unreachable;
-        agent.set_peer_status(3, Failed);
-        agent.advance_seconds(silent_seconds);
-
-        agent.service_probe_result = Status(200);
-        agent.advance_seconds(2);
-
-        assert_eq!(
-            agent.tracker.is_listed(id(3)),
-            returns,
-            "{silent_seconds} s"
-        );
     }
 }
 
@@ -954,6 +1012,9 @@ struct TestAgent {
     has_joined: bool,
     is_stale: bool,
     has_clients: bool,
+    silent_at: Option<Instant>,
+    unreachable: BTreeSet<NodeId>,
+    is_behind_proxy: bool,
     are_addresses_proven: bool,
     confirmed_servers: BTreeSet<NodeId>,
     /// The result of each probe of an endpoint. `Connected` leaves the probe in flight.
@@ -986,6 +1047,9 @@ impl TestAgent {
             has_joined: true,
             is_stale: false,
             has_clients: true,
+            silent_at: None,
+            unreachable: BTreeSet::new(),
+            is_behind_proxy: false,
             are_addresses_proven: true,
             confirmed_servers: BTreeSet::new(),
             service_probe_result: OPEN,
@@ -1042,8 +1106,12 @@ impl TestAgent {
         for probe in std::mem::take(&mut self.in_flight) {
             let outcome = if probe.kind == ProbeKind::Agent {
                 self.gossip_probe_result
-            } else {
+            } else if probe.addr.port() != CLOSED_PORT {
                 self.service_probe_result
+            } else if self.is_behind_proxy {
+                OPEN
+            } else {
+                Unreachable
             };
             self.tracker.handle_probe(probe.id, outcome, self.now);
             if outcome == Connected {
@@ -1061,6 +1129,8 @@ impl TestAgent {
             membership: &self.membership,
             has_joined: self.has_joined,
             is_stale: self.is_stale,
+            silent_at: self.silent_at,
+            is_unreachable: &|member| self.unreachable.contains(&member.id),
             has_proven_address: &|_| self.are_addresses_proven,
             providers: &self.providers,
             has_clients: self.has_clients,
@@ -1087,7 +1157,7 @@ impl TestAgent {
     fn service_probes(&self) -> Vec<&Probe> {
         self.started
             .iter()
-            .filter(|probe| probe.kind != ProbeKind::Agent)
+            .filter(|probe| probe.kind != ProbeKind::Agent && probe.addr.port() != CLOSED_PORT)
             .collect()
     }
 

@@ -140,7 +140,6 @@ impl ViewTracker {
             self.probes_in_flight -= 1;
         }
 
-        let is_cut_off = self.is_cut_off();
         let Some(absence) = self
             .hosts
             .get_mut(&id.member)
@@ -148,7 +147,7 @@ impl ViewTracker {
         else {
             return;
         };
-        if absence.handle_outcome(id.number, outcome, is_cut_off) {
+        if absence.handle_outcome(id.number, outcome, now) {
             self.next_update = Some(now);
             if outcome == ProbeOutcome::Unreachable {
                 self.unreachable_at = Some(now);
@@ -204,6 +203,7 @@ impl ViewTracker {
             is_cut_off: self.is_cut_off(),
             is_alone: live_members == 1,
             deaf_at: self.deaf_at,
+            silent_at: inputs.silent_at,
             probes_services: inputs.has_clients || live_members <= SMALL_FLEET,
             min_probe_interval: PROBE_INTERVAL_PER_MEMBER
                 * u32::try_from(live_members).unwrap_or(u32::MAX),

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     check_results,
     compact_maps::{TagList, UsableEndpoints},
+    endpoint_ips::{self, EndpointIps},
 };
 use crate::{
     membership::{Member, ReservedTag, datacenter},
@@ -103,6 +104,8 @@ pub struct UsableServer {
     pub endpoints: UsableEndpoints,
     #[serde(skip)]
     pub has_failing_check: bool,
+    #[serde(skip)]
+    pub endpoint_ips: EndpointIps,
     /// The server's datacenter, if its agent announces one.
     pub datacenter: Option<String>,
     /// The agent's tags, except for the reserved ones.
@@ -129,6 +132,7 @@ impl UsableServer {
             leader: leader == Some(agent.id),
             endpoints,
             has_failing_check: check_results::has_failing_check(agent),
+            endpoint_ips: endpoint_ips::of(agent),
             datacenter: datacenter::of(&agent.tags).map(str::to_owned),
             tags: tags.into(),
         }

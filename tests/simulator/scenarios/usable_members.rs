@@ -34,7 +34,7 @@ type Outcome = Result<(), Violation>;
 type Action = fn(&mut ServiceFleet) -> Outcome;
 type Event = (&'static str, Action);
 
-const EVENTS: [Event; 13] = [
+const EVENTS: [Event; 14] = [
     ("service fails", service_fails),
     ("agents restart", agents_restart),
     (
@@ -54,6 +54,7 @@ const EVENTS: [Event; 13] = [
         "address is reused during a restart",
         address_is_reused_during_a_restart,
     ),
+    ("wrong address is advertised", wrong_address_is_advertised),
 ];
 
 #[test]
@@ -121,7 +122,7 @@ fn handlers_do_not_get_a_host_back_after_it_has_left() {
 
 #[test]
 fn each_mutant_is_caught() {
-    let cases: [(ViewMutant, Action, Fault); 9] = [
+    let cases: [(ViewMutant, Action, Fault); 12] = [
         (
             ViewMutant::TrustsOpenPort,
             host_freezes,
@@ -163,6 +164,21 @@ fn each_mutant_is_caught() {
             Fault::WrongHandlerList,
         ),
         (ViewMutant::NoPacing, short_blip, Fault::TooManyRuns),
+        (
+            ViewMutant::OverlooksVacancy,
+            address_is_reused,
+            Fault::OffersDeadService,
+        ),
+        (
+            ViewMutant::TrustsProxy,
+            hosts_lose_power,
+            Fault::OffersDeadService,
+        ),
+        (
+            ViewMutant::TrustsAdvertisedAddress,
+            wrong_address_is_advertised,
+            Fault::OffersDeadService,
+        ),
     ];
 
     for (mutant, action, expected) in cases {
@@ -350,7 +366,12 @@ fn short_blip_without_an_agent(fleet: &mut ServiceFleet) -> Outcome {
     fleet.kill_agent(host);
     wait(fleet, 12.0..40.0)?;
 
-    count_runs_for_blip(fleet, &[host])?;
+    let isolated = if fleet.rng().random() {
+        host
+    } else {
+        one_host(fleet)
+    };
+    count_runs_for_blip(fleet, &[isolated])?;
 
     fleet.start_agent(host);
     Ok(())
@@ -408,16 +429,52 @@ fn gossip_is_lost(fleet: &mut ServiceFleet) -> Outcome {
     Ok(())
 }
 
-/// The other server would even pass the check.
+/// Another server takes a host's address, or only its port, and would even pass the check.
 fn address_is_reused(fleet: &mut ServiceFleet) -> Outcome {
-    let host = [one_host(fleet)];
-    fleet.power_off(&host);
-    wait(fleet, 20.0..40.0)?;
+    let host = one_host(fleet);
+    let outlives_agent = fleet.rng().random();
+    let is_only_port = fleet.rng().random();
+    let vacancy = if fleet.rng().random() {
+        0.0..5.0
+    } else {
+        5.0..40.0
+    };
 
-    fleet.power_on(&host, Service::Unrelated(200));
-    wait(fleet, 5.0..10.0)?;
+    end_agent(fleet, host);
+    if outlives_agent {
+        wait(fleet, 0.0..20.0)?;
+    }
 
-    boot(fleet, &host);
+    if is_only_port {
+        fleet.set_service(host, Service::Stopped);
+    } else {
+        fleet.power_off(&[host]);
+    }
+    wait(fleet, vacancy)?;
+
+    fleet.power_on(&[host], Service::Unrelated(200));
+    wait(fleet, 12.0..15.0)?;
+
+    boot(fleet, &[host]);
+    Ok(())
+}
+
+/// A new agent advertises the address of its container on a bridge, where the others find another server.
+fn wrong_address_is_advertised(fleet: &mut ServiceFleet) -> Outcome {
+    let host = fleet.size() - 1;
+    fleet.power_off(&[host]);
+    fleet.delete_state(host);
+    fleet.run(HANDLER_TIME)?;
+
+    fleet.misaddress(host, true);
+    boot(fleet, &[host]);
+    wait(fleet, 25.0..40.0)?;
+
+    end_agent(fleet, host);
+    wait(fleet, 0.0..20.0)?;
+
+    fleet.misaddress(host, false);
+    fleet.start_agent(host);
     Ok(())
 }
 

@@ -39,6 +39,8 @@ pub(crate) struct SimNetwork {
     cuts: BTreeSet<(HostIndex, HostIndex)>,
     /// Directed pairs between which datagrams are lost, and streams are not.
     pub(crate) udp_cuts: BTreeSet<(HostIndex, HostIndex)>,
+    /// Hosts that nothing reaches at their advertised addresses. The connections that they open still work.
+    pub(crate) misaddressed: BTreeSet<HostIndex>,
     /// Sequence numbers of the packets to drop. Datagrams and TCP connections are counted together, from 1.
     pub(crate) dropped_packets: RangeInclusive<u64>,
     /// Number of packets sent so far.
@@ -66,6 +68,7 @@ impl Default for SimNetwork {
             bootstrap_messages: 0,
             cuts: BTreeSet::new(),
             udp_cuts: BTreeSet::new(),
+            misaddressed: BTreeSet::new(),
             dropped_packets: 0..=0,
             sent: 0,
             positions: BTreeMap::new(),
@@ -256,6 +259,7 @@ impl Simulation {
             self.network.cross_site_bytes += payload.len() as u64;
             lost |= self.rng.random_bool(self.network.link_loss);
         }
+        lost |= self.network.misaddressed.contains(&to);
         let payload = self.forge_coordinate(from, payload);
         if !lost && !self.network.is_cut(from, to) && !self.network.udp_cuts.contains(&(from, to)) {
             let from = self.hosts[from].addr;
@@ -324,6 +328,7 @@ impl Simulation {
             (1.0 - self.network.loss_from(from)) * (1.0 - self.network.loss_from(to));
         let is_late = connect_within < HANDSHAKE_RETRY && !self.rng.random_bool(shakes_hands);
         if self.network.is_cut_either_way(from, to)
+            || self.network.misaddressed.contains(&to)
             || self.network.count_and_should_drop()
             || is_late
         {

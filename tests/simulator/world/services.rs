@@ -42,6 +42,12 @@ pub(crate) enum ViewMutant {
     UpdatesDepartedMember,
     /// Every new list is reported at once.
     NoPacing,
+    /// A host that has vanished, or a port that has refused, passes for a service that is only slow.
+    OverlooksVacancy,
+    /// Nobody tests whether a closed port accepts connections too.
+    TrustsProxy,
+    /// Gossip's `alive` passes for a reachable address.
+    TrustsAdvertisedAddress,
 }
 
 pub(crate) struct ServiceFleet {
@@ -54,7 +60,7 @@ pub(crate) struct ServiceFleet {
 }
 
 impl ServiceFleet {
-    /// Starts hosts with random kinds of checks.
+    /// Starts hosts with random kinds of checks. Every fourth seed has a service mesh.
     pub(crate) fn start(size: usize, seed: u64, mutant: Option<ViewMutant>) -> Self {
         let mut world = Simulation::new(seed);
         world.history.is_paused = true;
@@ -64,7 +70,9 @@ impl ServiceFleet {
         for _ in 0..size {
             let index = world.add_host("chronik", seeds.clone());
             let check = Check::MIX[world.rng.random_range(0..Check::MIX.len())];
-            hosts.push(WebHost::new(index, check, world.now));
+            let mut host = WebHost::new(index, check, world.now);
+            host.has_mesh_proxy = seed % 4 == 3;
+            hosts.push(host);
         }
 
         let mut fleet = Self {
@@ -224,6 +232,16 @@ impl ServiceFleet {
             host.is_gossip_blocked = hosts.contains(&host.index);
         }
         self.rewire();
+    }
+
+    /// Makes the address that a host advertises lead to another web server, or to the host again.
+    pub(crate) fn misaddress(&mut self, host: HostIndex, is_misaddressed: bool) {
+        self.hosts[host].is_misaddressed = is_misaddressed;
+        if is_misaddressed {
+            self.world.network.misaddressed.insert(host);
+        } else {
+            self.world.network.misaddressed.remove(&host);
+        }
     }
 
     fn close_client(&mut self, host: HostIndex) {

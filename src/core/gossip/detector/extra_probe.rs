@@ -50,6 +50,8 @@ pub(super) enum ProbePurpose {
     CheckDeclaration,
     /// The probe only establishes direct contact and measures the link.
     MakeContact,
+    /// The target is known to run. The probe shows whether its advertised address reaches it.
+    CheckAddress,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -80,11 +82,16 @@ pub(super) struct ProbeAnswer {
     pub(super) rtt: Option<Duration>,
 }
 
-/// A failed probe that starts or extends a sweep.
+/// A failed probe that says more than that its target may have failed.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct WiderFailure {
-    /// The target's datacenter, if it is remote and nothing there has answered.
-    pub(super) outage: Option<DatacenterKey>,
+pub(super) enum ProbeFailure {
+    /// It starts or extends a sweep.
+    Wider {
+        /// The target's datacenter, if it is remote and nothing there has answered.
+        outage: Option<DatacenterKey>,
+    },
+    /// This member runs, but its address has not answered.
+    Address(Peer),
 }
 
 /// The probes in progress, and the round-trip times that earlier ones have measured.
@@ -166,7 +173,7 @@ impl ExtraProbes {
         let slack = match purpose {
             ProbePurpose::DetectFailure => RETRY_SLACK,
             ProbePurpose::Sweep | ProbePurpose::CheckDeclaration => SCHEDULING_SLACK,
-            ProbePurpose::MakeContact => context.timing.probe_rtt,
+            ProbePurpose::MakeContact | ProbePurpose::CheckAddress => context.timing.probe_rtt,
         };
         let retry_delay = self.link_delay(&target.id, context.members) + slack;
 
@@ -243,7 +250,7 @@ impl ExtraProbes {
     }
 
     /// Moves an unanswered probe to its next stage when its timer fires. Returns its failure if that suggests that
-    /// other members have failed too.
+    /// other members have failed too, or that the target's address is wrong.
     ///
     /// The stages are `Sent`, `Retried` and `Expired`. At the first timer, the probe is repeated over TCP and through
     /// other members. At the second, it has failed, and the target is suspected if `suspicion_of` allows it. At the
@@ -255,7 +262,7 @@ impl ExtraProbes {
         context: &GossipContext<'_>,
         rng: &mut StdRng,
         out: &mut Vec<Action>,
-    ) -> Option<WiderFailure> {
+    ) -> Option<ProbeFailure> {
         let round_trip = self.link_delay(&id, context.members) + SCHEDULING_SLACK;
         let probe = self.running.get_mut(&id)?;
         // This timer belongs to an earlier probe of the same member.
@@ -282,7 +289,9 @@ impl ExtraProbes {
                 let healthy_timeout = (round_trip * 2).max(context.timing.probe_period);
                 let scaled = health.scale(healthy_timeout);
                 let timeout = match probe.purpose {
-                    ProbePurpose::DetectFailure | ProbePurpose::MakeContact => scaled,
+                    ProbePurpose::DetectFailure
+                    | ProbePurpose::MakeContact
+                    | ProbePurpose::CheckAddress => scaled,
                     ProbePurpose::Sweep => scaled.min(healthy_timeout * MAX_SWEEP_SLOWDOWN),
                     // The outage that hid the failure has also ruined the health score.
                     ProbePurpose::CheckDeclaration => healthy_timeout,
@@ -293,6 +302,9 @@ impl ExtraProbes {
             Stage::Retried => {
                 probe.stage = Stage::Expired;
                 out.push(wake_after(LATE_ACK_WINDOW, probe));
+                if probe.purpose == ProbePurpose::CheckAddress {
+                    return Some(ProbeFailure::Address(target));
+                }
 
                 let report = self.suspicion_of(&target, Evidence::Silent, context)?;
                 // A sweep probes many members, so it raises no suspicion while this node may be the one that receives
@@ -306,7 +318,7 @@ impl ExtraProbes {
                 // whole datacenter is silent.
                 let outage = self.silent_datacenter(&id, sent_at, context);
                 if is_sweep || outage.is_some() {
-                    Some(WiderFailure { outage })
+                    Some(ProbeFailure::Wider { outage })
                 } else {
                     None
                 }
@@ -348,7 +360,11 @@ impl ExtraProbes {
         context: &GossipContext<'_>,
     ) -> Option<SuspicionReport> {
         let probe = self.running.get(&target.id)?;
-        if probe.target != *target || probe.purpose == ProbePurpose::MakeContact {
+        let only_makes_contact = matches!(
+            probe.purpose,
+            ProbePurpose::MakeContact | ProbePurpose::CheckAddress
+        );
+        if probe.target != *target || only_makes_contact {
             return None;
         }
 

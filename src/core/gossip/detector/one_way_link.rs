@@ -32,11 +32,7 @@ impl OneWayDetector {
         context: &GossipContext<'_>,
     ) -> Option<NodeId> {
         if let Some((id, _)) = probes.answered_target() {
-            let was_unreachable = self.record_ack(&id);
-            if was_unreachable {
-                let name = name_of(id, context);
-                tracing::info!(%id, name, "a member is reachable again at its address");
-            }
+            self.handle_answer(id, context);
         }
 
         let (target, sent_at) = probes.pending_target()?;
@@ -47,6 +43,19 @@ impl OneWayDetector {
 
         // This clears the path (UDP, TCP or indirect) that is shown for the member.
         probes.mark_unreachable(target.id);
+        self.handle_miss(target, context);
+        Some(target.id)
+    }
+
+    pub(super) fn handle_answer(&mut self, id: NodeId, context: &GossipContext<'_>) {
+        let was_unreachable = self.record_ack(&id);
+        if was_unreachable {
+            let name = name_of(id, context);
+            tracing::info!(%id, name, "a member is reachable again at its address");
+        }
+    }
+
+    pub(super) fn handle_miss(&mut self, target: Peer, context: &GossipContext<'_>) {
         let has_become_unreachable = self.record_miss(target.id);
         if has_become_unreachable {
             tracing::warn!(
@@ -55,7 +64,6 @@ impl OneWayDetector {
                  an --advertise address that others can reach, or open that port for UDP and TCP"
             );
         }
-        Some(target.id)
     }
 
     /// Returns true if a message from `target` has arrived since this node probed it at `sent`. If the target is
@@ -109,6 +117,10 @@ impl OneWayDetector {
             .keys()
             .copied()
             .filter(|id| self.is_unreachable(id))
+    }
+
+    pub(super) fn forget(&mut self, id: &NodeId) {
+        self.missed_probes.remove(id);
     }
 
     /// Forgets nodes that are no longer known.

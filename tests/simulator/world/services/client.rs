@@ -22,12 +22,14 @@ use rand::RngExt as _;
 
 use super::{
     ViewMutant,
-    host::{Check, WebHost},
+    host::{Check, WebHost, is_for_closed_port},
 };
 use crate::world::{HostIndex, Simulation};
 
 /// The longest time between two snapshots of an agent.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(1_400);
+/// The time after which Linux repeats an unanswered SYN.
+const SYN_RETRY: Duration = Duration::from_secs(1);
 
 pub(super) struct Client {
     pub(super) host: HostIndex,
@@ -41,6 +43,8 @@ pub(super) struct Client {
     providers: Vec<Arc<ProviderSeeds>>,
     /// The probes in flight, each with the time and the result of its end.
     probes: Vec<(Instant, Probe, ProbeOutcome)>,
+    /// The probes whose first SYN has had no answer, each with its start.
+    unanswered: Vec<(Instant, Probe)>,
     /// The ports that a probe has failed to reach. Only a mutant reads them.
     unreachable: BTreeSet<SocketAddr>,
     pacer: ListPacer,
@@ -84,6 +88,7 @@ impl Client {
             roster: Roster::default(),
             providers: vec![seeds.into()],
             probes: Vec::new(),
+            unanswered: Vec::new(),
             unreachable: BTreeSet::new(),
             pacer: ListPacer::default(),
             gate: HandlerGate::default(),
@@ -114,8 +119,14 @@ impl Client {
             self.refresh(world, hosts);
         }
 
+        let repeated = self
+            .unanswered
+            .extract_if(.., |(at, _)| *at + SYN_RETRY <= now);
+        for (started, probe) in Vec::from_iter(repeated) {
+            self.send_syn(probe, started, world, hosts);
+        }
         for probe in self.tracker.poll_probes(now) {
-            self.start_probe(probe, world, hosts);
+            self.send_syn(probe, now, world, hosts);
         }
     }
 
@@ -133,6 +144,11 @@ impl Client {
             membership: &membership,
             has_joined: gossip.joined(),
             is_stale: gossip.is_stale(now),
+            silent_at: gossip.silent_at(now),
+            is_unreachable: &|member| {
+                self.mutant != Some(ViewMutant::TrustsAdvertisedAddress)
+                    && gossip.is_unreachable(member.id)
+            },
             has_proven_address: &|member| gossip.has_proven_address(member),
             providers: &self.providers,
             has_clients: true,
@@ -194,9 +210,13 @@ impl Client {
         self.reported = membership;
     }
 
-    fn start_probe(&mut self, probe: Probe, world: &Simulation, hosts: &[WebHost]) {
+    fn send_syn(&mut self, probe: Probe, started: Instant, world: &Simulation, hosts: &[WebHost]) {
         let target = &hosts[host_at(probe.addr.ip(), world)];
-        let outcome = target.respond(&probe.kind, &hosts[self.host], world);
+        let outcome = target.respond(&probe, &hosts[self.host], world);
+        if outcome == ProbeOutcome::Unreachable && started == world.now {
+            self.unanswered.push((started, probe));
+            return;
+        }
 
         let is_for_agent = probe.kind == ProbeKind::Agent;
         let outcome = match (self.mutant, outcome) {
@@ -212,12 +232,19 @@ impl Client {
             (Some(ViewMutant::FailureIsFinal), _) if self.unreachable.contains(&probe.addr) => {
                 ProbeOutcome::Unreachable
             }
+            (
+                Some(ViewMutant::OverlooksVacancy),
+                ProbeOutcome::Refused | ProbeOutcome::Unreachable,
+            ) if matches!(probe.kind, ProbeKind::Http { .. }) => ProbeOutcome::Hung,
+            (Some(ViewMutant::TrustsProxy), _) if is_for_closed_port(&probe) => {
+                ProbeOutcome::Refused
+            }
             _ => outcome,
         };
 
         let mut ends_at = world.now;
         if outcome == ProbeOutcome::Unreachable {
-            ends_at += probe.connect_timeout();
+            ends_at = started + probe.connect_timeout();
             self.unreachable.insert(probe.addr);
         } else if outcome == ProbeOutcome::Hung {
             ends_at += probe.response_timeout();

@@ -8,11 +8,13 @@ use chronik_core::{
     view::{
         check_results::{self, CheckResults, CheckState},
         own_check::{DEFAULT_TIMEOUT, OwnCheck},
-        probe::{ProbeKind, ProbeOutcome},
+        probe::{Probe, ProbeKind, ProbeOutcome},
     },
 };
 
 use crate::world::{HostIndex, Simulation};
+
+const WEB_PORT: u16 = 8080;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Check {
@@ -56,6 +58,10 @@ pub(super) struct WebHost {
     pub(super) service: Service,
     pub(super) is_isolated: bool,
     pub(super) is_gossip_blocked: bool,
+    /// Its advertised address leads to another web server, as that of a container on a bridge does.
+    pub(super) is_misaddressed: bool,
+    /// A local proxy accepts each connection that the host opens, and only then dials the destination.
+    pub(super) has_mesh_proxy: bool,
     pub(super) is_leaving: bool,
     pub(super) is_draining: bool,
     own_check: OwnCheck,
@@ -72,6 +78,8 @@ impl WebHost {
             service: Service::Working,
             is_isolated: false,
             is_gossip_blocked: false,
+            is_misaddressed: false,
+            has_mesh_proxy: false,
             is_leaving: false,
             is_draining: false,
             own_check: OwnCheck::default(),
@@ -96,21 +104,38 @@ impl WebHost {
     }
 
     /// Returns what a probe from the host `from` finds.
-    pub(super) fn respond(
-        &self,
-        kind: &ProbeKind,
-        from: &Self,
-        world: &Simulation,
-    ) -> ProbeOutcome {
+    pub(super) fn respond(&self, probe: &Probe, from: &Self, world: &Simulation) -> ProbeOutcome {
+        let outcome = self.respond_directly(probe, from, world);
+        if !from.has_mesh_proxy {
+            return outcome;
+        }
+
+        match (&probe.kind, outcome) {
+            (ProbeKind::Port, _) => ProbeOutcome::Open { was_seen: false },
+            (_, ProbeOutcome::Unreachable) => ProbeOutcome::Hung,
+            (ProbeKind::Agent, ProbeOutcome::Refused) => ProbeOutcome::Closed,
+            (ProbeKind::Http { .. }, ProbeOutcome::Refused) => ProbeOutcome::Status(503),
+            _ => outcome,
+        }
+    }
+
+    fn respond_directly(&self, probe: &Probe, from: &Self, world: &Simulation) -> ProbeOutcome {
         if !from.reaches(self) {
             return ProbeOutcome::Unreachable;
         }
 
-        match (kind, self.service) {
+        let service = if self.is_misaddressed {
+            Service::Unrelated(200)
+        } else {
+            self.service
+        };
+        match (&probe.kind, service) {
+            (ProbeKind::Agent, _) if self.is_misaddressed => ProbeOutcome::Refused,
             (ProbeKind::Agent, _) if !from.gossips_with(self) => ProbeOutcome::Unreachable,
             (ProbeKind::Agent, _) if !world.is_running(self.index) => ProbeOutcome::Refused,
             (ProbeKind::Agent, _) if world.is_paused(self.index) => ProbeOutcome::Hung,
             (ProbeKind::Agent, _) => ProbeOutcome::Closed,
+            _ if is_for_closed_port(probe) => ProbeOutcome::Refused,
             (_, Service::PoweredOff) => ProbeOutcome::Unreachable,
             (_, Service::Stopped) => ProbeOutcome::Refused,
             (ProbeKind::Port, _) => ProbeOutcome::Open { was_seen: false },
@@ -167,7 +192,7 @@ impl WebHost {
         let mut endpoints = Endpoints::new();
         if self.check != Check::NoEndpoint {
             let ip = Simulation::addr_of(self.index).ip();
-            endpoints.insert(web.clone(), format!("{ip}:8080"));
+            endpoints.insert(web.clone(), format!("{ip}:{WEB_PORT}"));
         }
 
         let mut results = CheckResults::new();
@@ -199,4 +224,8 @@ impl WebHost {
             Check::Unchecked | Check::NoEndpoint => true,
         }
     }
+}
+
+pub(super) fn is_for_closed_port(probe: &Probe) -> bool {
+    probe.kind != ProbeKind::Agent && probe.addr.port() != WEB_PORT
 }

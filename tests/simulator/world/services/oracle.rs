@@ -18,6 +18,15 @@ const DROP_WITHIN: Duration = Duration::from_secs(10);
 const RETURN_WITHIN: Duration = Duration::from_secs(5);
 /// The pause of an agent that even a service without an HTTP check outlasts.
 const TOLERATED_PAUSE: Duration = Duration::from_secs(5);
+/// An agent that has gone is suspected everywhere within this time, and its host's first probes then start.
+const FIRST_PROBE_WITHIN: Duration = Duration::from_secs(2);
+/// The same from the view of an agent that is cut off, or beside hosts that flap.
+const LATEST_FIRST_PROBE: Duration = Duration::from_secs(5);
+/// The longest time between two probes of a checked endpoint, and from the second one's start until its last SYN.
+const CHECKED_PROBE_GAP: Duration = Duration::from_millis(3_200);
+const UNCHECKED_PROBE_GAP: Duration = Duration::from_millis(6_200);
+/// The time within which an address that no agent reaches is recognised.
+const MISADDRESS_DROP_WITHIN: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fault {
@@ -56,6 +65,13 @@ struct Expectation {
     needs_agent: bool,
     /// True if the client's agent has started while the host's was absent.
     has_missed_departure: bool,
+    /// The time since which the two agents have had no contact.
+    absent_since: Option<Instant>,
+    /// The time since which nothing has listened at the service's address.
+    vacant_since: Option<Instant>,
+    /// True if the address was vacant for so long that a probe must have found that.
+    was_seen_vacant: bool,
+    was_misaddressed: bool,
 }
 
 impl Oracle {
@@ -77,15 +93,24 @@ impl Oracle {
             });
 
             let has_lost_gossip = has_lost_only_gossip(from, hosts);
+            let is_cut_off = is_cut_off(from, hosts, world);
+            let doubts_itself = client.is_none_or(|client| !client.tracker.current().is_complete());
 
             for host in hosts {
                 let expectation = self
                     .expectations
                     .entry((from.index, host.index))
                     .or_insert_with(|| Expectation::new(world.now));
-                expectation.update(from, host, world);
+                expectation.track_absence(from, host, is_cut_off, world);
+                expectation.track_vacancy(host, doubts_itself, world.now);
+                expectation.update_demand(from, host, world);
                 // Without gossip, an agent has no way to test a member that has no endpoint.
                 if has_lost_gossip && host.check == Check::NoEndpoint {
+                    expectation.demand = None;
+                }
+
+                // Nor can one at a wrong address tell its own faults from those of others.
+                if from.is_misaddressed {
                     expectation.demand = None;
                 }
 
@@ -110,36 +135,100 @@ impl Expectation {
             unpaused_at: now,
             needs_agent: true,
             has_missed_departure: false,
+            absent_since: None,
+            vacant_since: None,
+            was_seen_vacant: false,
+            was_misaddressed: false,
         }
     }
 
-    fn update(&mut self, from: &WebHost, host: &WebHost, world: &Simulation) {
+    /// Finds out whether only the host's agent can still show that its service works.
+    fn track_absence(
+        &mut self,
+        from: &WebHost,
+        host: &WebHost,
+        is_cut_off: bool,
+        world: &Simulation,
+    ) {
         let now = world.now;
         if !world.is_paused(host.index) {
             self.unpaused_at = now;
         }
 
-        let has_contact = from.gossips_with(host) && host.has_working_agent(world);
-        if has_contact && world.is_running(from.index) {
-            self.needs_agent = false;
-            self.has_missed_departure = false;
-        } else if !has_contact {
-            // A port that opens again may be another server's, and one beside a frozen agent may be frozen too.
-            let is_port_in_doubt =
-                host.service == Service::Stopped || now >= self.unpaused_at + TOLERATED_PAUSE;
-            self.needs_agent |= is_port_in_doubt && host.check != Check::Http;
-            self.needs_agent |=
-                host.check == Check::NoEndpoint || host.service == Service::PoweredOff;
-            self.has_missed_departure |= !world.is_running(from.index);
+        if has_contact(from, host, world) {
+            self.absent_since = None;
+            if world.is_running(from.index) {
+                self.needs_agent = false;
+                self.has_missed_departure = false;
+            }
+            return;
         }
 
-        let demand = self.demand_now(from, host, has_contact, world);
+        let absent_since = *self.absent_since.get_or_insert(now);
+        let is_down = host.service != Service::Working || !from.reaches(host);
+        let may_never_have_answered = is_down && now < absent_since + LATEST_FIRST_PROBE;
+
+        // Behind a proxy, a closed port and a dead host look like any other failure.
+        let looks_vacant = host.service == Service::Stopped
+            || !from.reaches(host)
+            || (is_down && from.has_mesh_proxy);
+
+        // An open port may be the proxy's, and one beside a frozen agent may be frozen too.
+        let is_open_port_in_doubt =
+            from.has_mesh_proxy || now >= self.unpaused_at + TOLERATED_PAUSE;
+
+        self.needs_agent |= may_never_have_answered
+            || (looks_vacant && !is_cut_off)
+            || (is_open_port_in_doubt && host.check != Check::Http)
+            || host.check == Check::NoEndpoint
+            || host.service == Service::PoweredOff;
+        self.has_missed_departure |= !world.is_running(from.index);
+    }
+
+    /// Finds out whether the client's agent can know that the address has been vacant.
+    fn track_vacancy(&mut self, host: &WebHost, doubts_itself: bool, now: Instant) {
+        let Some(absent_since) = self.absent_since else {
+            self.vacant_since = None;
+            self.was_seen_vacant = false;
+            return;
+        };
+        if !matches!(host.service, Service::PoweredOff | Service::Stopped) {
+            self.vacant_since = None;
+            return;
+        }
+
+        let vacant_since = *self.vacant_since.get_or_insert(now);
+        let has_outlived_agent = vacant_since > absent_since;
+        if has_outlived_agent && doubts_itself {
+            self.vacant_since = Some(now);
+            return;
+        }
+
+        let unnoticed = match host.check {
+            _ if !has_outlived_agent => FIRST_PROBE_WITHIN,
+            Check::Unchecked => UNCHECKED_PROBE_GAP,
+            Check::Http | Check::UnannouncedHttp | Check::Tcp | Check::NoEndpoint => {
+                CHECKED_PROBE_GAP
+            }
+        };
+        self.was_seen_vacant |= now >= vacant_since + unnoticed;
+    }
+
+    fn update_demand(&mut self, from: &WebHost, host: &WebHost, world: &Simulation) {
+        let now = world.now;
+        let demand = self.demand_now(from, host, has_contact(from, host, world), world);
         if demand != self.demand {
             self.demand = demand;
             self.due_at = match demand {
                 Some(Demand::Omit) => now + DROP_WITHIN,
                 Some(Demand::Offer) | None => now + RETURN_WITHIN,
             };
+        }
+
+        let has_become_misaddressed = host.is_misaddressed && !self.was_misaddressed;
+        self.was_misaddressed = host.is_misaddressed;
+        if has_become_misaddressed {
+            self.due_at = now + MISADDRESS_DROP_WITHIN;
         }
 
         // An agent that was paused learns of a death only afterwards.
@@ -155,7 +244,7 @@ impl Expectation {
         has_contact: bool,
         world: &Simulation,
     ) -> Option<Demand> {
-        if !from.reaches(host) {
+        if !from.reaches(host) || host.is_misaddressed {
             return Some(Demand::Omit);
         }
 
@@ -170,7 +259,8 @@ impl Expectation {
             }
             Service::Failing => is_http_checked,
             Service::Unrelated(status) => {
-                !self.has_missed_departure || (is_http_checked && status != 200)
+                let knows_of_reuse = self.was_seen_vacant && !self.has_missed_departure;
+                knows_of_reuse || (is_http_checked && status != 200)
             }
         };
         is_detectable.then_some(Demand::Omit)
@@ -202,6 +292,19 @@ impl Expectation {
         );
         Err(Violation { fault, detail })
     }
+}
+
+fn has_contact(from: &WebHost, host: &WebHost, world: &Simulation) -> bool {
+    from.gossips_with(host) && host.has_working_agent(world) && !host.is_misaddressed
+}
+
+/// Returns true if the agent on `from` hears none of the others, although some run.
+fn is_cut_off(from: &WebHost, hosts: &[WebHost], world: &Simulation) -> bool {
+    let others = hosts.iter().filter(|host| host.index != from.index);
+    let mut running = others
+        .filter(|host| host.has_working_agent(world))
+        .peekable();
+    running.peek().is_some() && running.all(|host| !from.gossips_with(host))
 }
 
 /// Returns true if a firewall separates the agent on `from` from all the other hosts that it reaches.
