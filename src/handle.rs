@@ -219,6 +219,8 @@ pub(crate) struct LoopChannels {
     pub(crate) refused_epoch: watch::Sender<Option<chronik_core::node::Epoch>>,
     /// The seeds that have led to an agent with another address, as a load balancer does.
     pub(crate) alias_seeds: watch::Sender<BTreeSet<SocketAddr>>,
+    /// The address of the host, once it appears that a container bridge hides the advertised one.
+    pub(crate) outer_address: watch::Sender<Option<SocketAddr>>,
     /// The checks of `--endpoint-check` and their results, which the event loop announces.
     pub(crate) endpoint_checks: watch::Sender<crate::services::own_checks::OwnChecks>,
     /// The addresses of the hosts that this agent's endpoints name.

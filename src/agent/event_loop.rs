@@ -37,6 +37,7 @@ use self::{
     udp::DatagramsEnd,
 };
 use super::{
+    address::bridge_watch::BridgeWatch,
     checks::{absent_members::ProbeReport, crash_watch::CrashWatch},
     events::dispatch::Dispatcher,
     publishing::publish_snapshots::Publisher,
@@ -211,6 +212,11 @@ impl EventLoop {
     /// Sets the service manager (such as systemd) to which the agent reports its status.
     pub(super) fn set_service_manager(&mut self, service_manager: ServiceManager) {
         self.liveness.service_manager = service_manager;
+    }
+
+    /// Makes the event loop watch for a container bridge that hides the advertised address.
+    pub(super) fn set_bridge_watch(&mut self, watch: BridgeWatch) {
+        self.publisher.bridge_watch = Some(watch);
     }
 
     /// Sets the handlers that receive the agent's events.

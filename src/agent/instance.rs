@@ -16,7 +16,7 @@ use tokio::{
 };
 
 use super::{
-    address::selection::{bind_gossip, may_change_address},
+    address::selection::{AddressHints, GossipBinding, bind_gossip, may_change_address},
     checks::{crash_watch::CrashWatch, endpoint_names, own_endpoints},
     configuration::{core_settings, key_reload},
     error::AgentError,
@@ -74,6 +74,10 @@ pub struct Agent {
     clearance: Clearance,
     /// True if the agent has chosen its address itself, and no cluster's configuration can have it yet.
     pub(super) may_change_address: bool,
+    /// True if the agent advertises the address of its container's host, which it has found itself.
+    pub(super) is_outer: bool,
+    /// True if a server has been started beside this node, and may have stored its address.
+    pub(super) has_started_server: bool,
 }
 
 /// The sockets on which the agent serves its clients.
@@ -97,24 +101,29 @@ impl Agent {
             .as_deref()
             .map(Token::read)
             .transpose()?;
-        Self::bind_with(LiveConfig::fixed(config, token), None).await
+        Self::bind_with(LiveConfig::fixed(config, token), &AddressHints::default()).await
     }
 
     /// Builds an agent that is ready to run: locks the state directory, binds the sockets, loads the node's identity,
     /// and creates the state machine and the event loop. No task is started yet. If the stored state may be a copy of a
     /// node on which a cluster may depend, such as one that has voted or is a voter, the agent is built for quarantine,
-    /// with a temporary id, a derived cluster name and no server. `preferred` is the address that an earlier run in
-    /// this process has chosen to advertise instead of the default, if any.
+    /// with a temporary id, a derived cluster name and no server. `hints` are the addresses that earlier runs in
+    /// this process have found to be better than the default.
     pub(super) async fn bind_with(
         configuration: LiveConfig,
-        preferred: Option<Advertised>,
+        hints: &AddressHints,
     ) -> Result<Self, AgentError> {
         // Lock the state directory, and bind every socket. `clearance` says whether the stored identity may be used at
         // the advertised address. `quarantine` is `Some` if it may not.
         let config = configuration.now().config.clone();
         let state = StateDir::open(&config.state_dir)?;
         let listeners = bind_listeners(&config).await?;
-        let (sockets, advertised, clearance) = bind_gossip(&config, &state, preferred).await?;
+        let GossipBinding {
+            sockets,
+            advertised,
+            is_outer,
+            clearance,
+        } = bind_gossip(&config, &state, hints).await?;
         let Sockets {
             datagrams,
             tcp,
@@ -165,6 +174,7 @@ impl Agent {
         // This is true if the address was chosen automatically, and no cluster's configuration can name this node yet.
         // The agent may then move to an address to which the seeds point.
         let may_change_address = may_change_address(&config, &node);
+        let has_started_server = node.founding.has_started_server();
 
         // `LocalServer` holds the driver, and is `None` without `--server`. An agent in quarantine may be a copy of
         // another node, so it does not manage the local server.
@@ -271,12 +281,18 @@ impl Agent {
             handle,
             clearance,
             may_change_address,
+            is_outer,
+            has_started_server,
         })
     }
 
     /// Returns a handle through which other code in this process can query and control the agent.
     pub fn handle(&self) -> Handle {
         self.handle.clone()
+    }
+
+    pub(super) fn is_quarantined(&self) -> bool {
+        self.clearance.quarantine().is_some()
     }
 
     /// Runs until `stop` completes or a client asks the agent to leave, then leaves the cluster gracefully. A reset of

@@ -4,7 +4,11 @@ use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
 use super::{
-    address::address_watch,
+    address::{
+        address_watch,
+        bridge_watch::BridgeWatch,
+        selection::{AddressHints, may_use_outer_address},
+    },
     configuration::{persistent_tags, reload::ConfigReloader},
     error::AgentError,
     event_loop::AgentExit,
@@ -16,7 +20,7 @@ use super::{
 use crate::{
     config::{Config, sources::Sources},
     handle::live_config::LiveConfig,
-    net::advertise::{self, Advertised},
+    net::{advertise, outer_address::OwnNetworks},
     os::{
         fd_limit,
         log::{Log, subscriber::Levels},
@@ -64,12 +68,12 @@ async fn run_until_left(
     let (config, sources) = persistent_tags::restore(config, sources);
     let (mut reloader, configuration) = ConfigReloader::new(config, sources, levels)?;
 
-    let mut preferred = None;
+    let mut hints = AddressHints::default();
     loop {
         let running = run_until_restart(
             configuration.clone(),
             &mut reloader,
-            &mut preferred,
+            &mut hints,
             log,
             &mut signals,
         );
@@ -81,26 +85,35 @@ async fn run_until_left(
     }
 }
 
-/// Binds and runs the agent once, until it leaves or must restart. `preferred` carries an address over to the next run:
-/// the one to which the seeds have pointed, or that of the previous run if it appeared late. It is set at most once per
-/// process, so that providers which disagree cannot keep the agent moving.
+/// Binds and runs the agent once, until it leaves or must restart. `hints` carries a better address over to the next run.
 async fn run_until_restart(
     configuration: LiveConfig,
     reloader: &mut ConfigReloader,
-    preferred: &mut Option<Advertised>,
+    hints: &mut AddressHints,
     log: &Log,
     signals: &mut Signals,
 ) -> Result<AgentExit, AgentError> {
     // Binding records the new address, so read the previous one first.
     let config = configuration.now().config.clone();
     let previous_ip = LocationRecord::read(&config.state_dir).map(|record| record.home.addr.ip());
-    let mut agent = Agent::bind_with(configuration, preferred.clone()).await?;
+    let mut agent = Agent::bind_with(configuration, hints).await?;
 
-    let may_return_to_previous_ip =
-        advertise::is_automatic(config.advertise.as_ref(), config.bind) && preferred.is_none();
-    let follows_seeds = agent.may_change_address && preferred.is_none();
     let handle = agent.handle();
     let current = handle.snapshot().about.advertised;
+
+    // An outer address is on no interface, so no change of the interfaces is a reason to give it up.
+    let is_automatic = advertise::is_automatic(config.advertise.as_ref(), config.bind);
+    let is_outer = agent.is_outer;
+    let is_first_choice = hints.preferred.is_none() && !is_outer;
+    let may_return_to_previous_ip = is_automatic && is_first_choice;
+    let follows_seeds = agent.may_change_address && is_first_choice;
+
+    if may_use_outer_address(&config) && !is_outer && !agent.is_quarantined() {
+        // A server that has run at this address may be known by it, to the other containers on its bridge.
+        let is_known_here = agent.has_started_server && previous_ip == Some(current.ip());
+        let watch = BridgeWatch::new(OwnNetworks::read()?, !is_known_here, hints.outer.clone());
+        agent.event_loop.set_bridge_watch(watch);
+    }
 
     agent
         .event_loop
@@ -120,7 +133,7 @@ async fn run_until_restart(
     // This never completes. It only asks the agent to leave, and `running` then ends with `AgentExit::Moved`.
     let address_change = async {
         tokio::select! {
-            next = address_watch::wait_for_address_change(&config, current) => tracing::info!(
+            next = address_watch::wait_for_address_change(&config, current), if !is_outer => tracing::info!(
                 was = %current, now = %next.addr, because = next.because,
                 "this host's address has changed; the agent is moving to the new one"
             ),
@@ -129,7 +142,7 @@ async fn run_until_restart(
                     was = %current, now = %next.addr, because = next.because,
                     "the seeds point to another address of this host; the agent is moving to it"
                 );
-                *preferred = Some(next);
+                hints.preferred = Some(next);
             }
             next = address_watch::wait_for_previous_address(&handle, previous_ip),
                 if may_return_to_previous_ip =>
@@ -138,7 +151,14 @@ async fn run_until_restart(
                     was = %current, now = %next.addr,
                     "the address of the previous run has appeared; the agent is moving back to it"
                 );
-                *preferred = Some(next);
+                hints.preferred = Some(next);
+            }
+            outer = address_watch::wait_for_outer_address(&handle) => {
+                tracing::info!(
+                    was = %current, now = %outer,
+                    "a listed instance leads back to this agent; the agent is moving to that address"
+                );
+                hints.outer.push(outer);
             }
             () = future_start::wait_for_corrected_clock(&handle, || clock().unix_ms()) => tracing::warn!(
                 "this agent once started under a clock that was over a year ahead; it is correcting its start time"

@@ -6,6 +6,7 @@
 //! A datagram has at most 1232 bytes, which no path fragments. A TCP connection carries one exchange: a request and its
 //! reply, after any challenge or identity query.
 
+mod callers;
 mod component_dispatch;
 mod coordinates;
 mod detector;
@@ -40,13 +41,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use self::{
-    component_dispatch::{GossipComponents, GossipPhase},
-    encoding::tcp_messages::Request,
-    inter_component_action::{Action, DialPurpose, OutboundRequest},
-    read_only_context::gossip_context,
-};
 pub use self::{
+    callers::Callers,
     encoding::metadata::{
         MAX_METADATA, MAX_RUMOUR, MetadataError, MetadataTooLarge, decode, encode,
     },
@@ -60,6 +56,12 @@ pub use self::{
     settings::Settings,
     swim::foca_adapter::Backlog,
     timing_profiles::{REAPED_AFTER, Timing},
+};
+use self::{
+    component_dispatch::{GossipComponents, GossipPhase},
+    encoding::tcp_messages::Request,
+    inter_component_action::{Action, DialPurpose, OutboundRequest},
+    read_only_context::gossip_context,
 };
 use crate::{
     bootstrap::incompatible_peers::ProtocolCheckResults,
@@ -92,6 +94,7 @@ pub struct Gossip {
     /// The parts of the state machine, such as the member table and the failure detector. They are boxed because they
     /// are large and `Gossip` is moved several times.
     parts: Box<GossipComponents>,
+    callers: Callers,
 }
 
 impl std::fmt::Debug for Gossip {
@@ -117,7 +120,10 @@ impl Gossip {
         components.dispatch(now);
         components.finish_input(now);
         components.start_timers(now);
-        Ok(Self { parts: components })
+        Ok(Self {
+            parts: components,
+            callers: Callers::default(),
+        })
     }
 
     /// Replaces the seed addresses from the discovery providers. If this node is alone, a new seed triggers a join
@@ -430,6 +436,12 @@ impl Gossip {
     #[doc(hidden)]
     pub fn alias_seeds(&self) -> BTreeSet<SocketAddr> {
         self.parts.joining.alias_seeds()
+    }
+
+    /// Returns where probes and this node's own connections have come from.
+    #[doc(hidden)]
+    pub fn callers(&self) -> &Callers {
+        &self.callers
     }
 
     /// Checks whether the agents at seed addresses speak a compatible protocol version, and returns the results so far.

@@ -102,6 +102,8 @@ pub struct Machine {
 struct SeedState {
     discovery: Discovery,
     wait: SeedWaitPolicy,
+    /// True while a seed that leads back to this node may become its advertised address.
+    is_address_pending: bool,
 }
 
 /// The agents' own list of voters, and the description of the list that counts.
@@ -156,6 +158,7 @@ impl Machine {
             seeds: SeedState {
                 discovery: Discovery::default(),
                 wait: seed_wait,
+                is_address_pending: false,
             },
             tags,
             duplicate: None,
@@ -294,6 +297,16 @@ impl Machine {
     /// when the socket supports both, because `--seed-gate strict` requires a response from every reachable address.
     pub fn await_both_families(&mut self) {
         self.seeds.wait.both_families = true;
+    }
+
+    /// Starts no ballot while the agent may be about to advertise a seed's address, because the cluster would record the
+    /// present one. Other nodes choose founders among those that answer at their advertised address.
+    #[doc(hidden)]
+    pub fn await_address(&mut self, is_pending: bool) {
+        if self.seeds.is_address_pending != is_pending {
+            self.seeds.is_address_pending = is_pending;
+            self.refresh_tracker.force_refresh();
+        }
     }
 
     /// Records whether any discovery provider has yet to return its first result.

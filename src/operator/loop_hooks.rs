@@ -143,6 +143,11 @@ impl LoopHooks {
             .set_installed_version(self.state.launch.host().facts(now).installed_version);
     }
 
+    /// Tells the status whether the peers fail to reach this agent at its advertised address.
+    pub(crate) fn set_unreached(&self, is_unreached: bool) {
+        self.state.status.set_unreached(is_unreached);
+    }
+
     /// Returns true if the last poll could not tell whether the server is up, for another reason than a timeout.
     pub(crate) fn is_poll_inconclusive(&self) -> bool {
         let health = &self.state.repair.get().server_health;

@@ -183,6 +183,11 @@ impl Location {
         })
     }
 
+    /// Returns the advertised address if it was on no interface, as behind a NAT.
+    pub(crate) fn outer_addr(&self) -> Option<SocketAddr> {
+        (!self.has_addr).then_some(self.addr)
+    }
+
     /// Returns true if the namespaces or the StatefulSets are known to differ.
     pub(crate) fn is_other_workload(&self, other: &Self) -> bool {
         let differ = |a: &Option<String>, b: &Option<String>| a.is_some() && b.is_some() && a != b;

@@ -204,6 +204,34 @@ def test_readme_runs_the_image(deployment, aws):
         replay(host, documented("README.md", "## List the members", "console"))
 
 
+@pytest.mark.smoke
+@pytest.mark.needs("iptables")
+def test_agents_on_separate_bridges_form_a_quorum(deployment, aws):
+    hosts = [deployment.launch(aws, AWS_REGION=REGION) for _ in range(3)]
+    command = documented("docs/how-to/network.md", "### NAT and published ports\n")
+    expected = {f"{host.ip}:7946" for host in hosts}
+
+    def check():
+        for host in hosts:
+            members = ask(host, "chronik-agent", "members")["members"]
+            assert sorted((it["addr"], it["status"]) for it in members) == [(it, "alive") for it in sorted(expected)]
+            quorum = ask(host, "chronik-agent", "quorum")
+            assert quorum["has_quorum"] and quorum["voters_alive"] == 3
+        return {it["id"] for it in members}
+
+    on_each(hosts, lambda host: host.check(command))
+    node_ids = eventually(check)
+    for host in hosts:
+        inner = host.check("podman inspect --format '{{.NetworkSettings.IPAddress}}' chronik-agent").strip()
+        assert inner and inner not in host.check("podman exec chronik-agent /chronik-agent bootstrap --format json")
+
+    # A new container has another address on the bridge, and is the same member from its first moment.
+    hosts[0].check("podman stop chronik-agent && podman rm chronik-agent")
+    hosts[0].check(command)
+    assert eventually(check) == node_ids
+    assert "is moving" not in hosts[0].run("podman logs chronik-agent").text
+
+
 @pytest.mark.parametrize(
     "deployment",
     [pytest.param("real" if SERVER else "2.10.4", marks=pytest.mark.smoke), *([] if SERVER else [CURRENT])],

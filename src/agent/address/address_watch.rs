@@ -150,6 +150,19 @@ pub(crate) async fn wait_for_seed_address(handle: &Handle) -> Advertised {
     std::future::pending().await
 }
 
+/// Waits until the event loop has found the address of the host behind a container bridge, and returns it.
+pub(crate) async fn wait_for_outer_address(handle: &Handle) -> SocketAddr {
+    let mut found = handle.channels.outer_address.subscribe();
+    loop {
+        if let Some(addr) = *found.borrow_and_update() {
+            return addr;
+        }
+        if found.changed().await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
+}
+
 fn some_member_addrs(snapshot: &Snapshot) -> Vec<SocketAddr> {
     let others = snapshot
         .membership

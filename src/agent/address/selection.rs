@@ -1,6 +1,6 @@
 //! Binds the gossip sockets, and chooses the address to advertise.
 
-use std::net::SocketAddr;
+use std::{io, net::SocketAddr};
 
 use chronik_core::bootstrap::NodeRecord;
 use rand::{SeedableRng as _, rngs::StdRng};
@@ -14,23 +14,49 @@ use crate::{
     config::Config,
     net::{
         advertise::{self, AdvertiseError, Advertised, InterfaceAddr},
+        outer_address::{self, OwnNetworks},
         sockets::{self, Sockets},
     },
+    os::kubernetes,
     storage::{location::LocationRecord, state_dir::StateDir},
 };
+
+/// What earlier runs in this process have learnt about the address to advertise.
+#[derive(Debug, Default)]
+pub(crate) struct AddressHints {
+    /// The address to which the seeds have pointed, or that of the previous run if it appeared late. It is set at most
+    /// once, so that providers which disagree cannot keep the agent moving.
+    pub(crate) preferred: Option<Advertised>,
+    /// The listed addresses that have led back to the agent, the latest last. Each causes at most one restart.
+    pub(crate) outer: Vec<SocketAddr>,
+}
+
+/// The gossip sockets, and the address at which peers are to reach them.
+pub(crate) struct GossipBinding {
+    pub(crate) sockets: Sockets,
+    pub(crate) advertised: Advertised,
+    /// True if `advertised` is the address of a container's host, which the agent has found itself.
+    pub(crate) is_outer: bool,
+    pub(crate) clearance: Clearance,
+}
 
 /// Binds the gossip sockets, and decides whether the stored identity may be used at their address.
 pub(crate) async fn bind_gossip(
     config: &Config,
     state: &StateDir,
-    preferred: Option<Advertised>,
-) -> Result<(Sockets, Advertised, Clearance), AgentError> {
+    hints: &AddressHints,
+) -> Result<GossipBinding, AgentError> {
     let interfaces = advertise::interfaces()?;
     let sockets = sockets::bind(advertise::bound_for(config.bind, &interfaces)).await?;
     let bound = sockets.addr;
-    let rng = StdRng::from_rng(&mut system_rng());
+    let mut rng = StdRng::from_rng(&mut system_rng());
 
-    let advertised = choose_address(config, state, bound, &interfaces, preferred)?;
+    let outer = confirm_outer_address(config, hints, &sockets, &mut rng).await?;
+    let is_outer = outer.is_some();
+    let advertised = match outer {
+        Some(outer) => outer,
+        None => choose_address(config, state, bound, &interfaces, hints.preferred.clone())?,
+    };
     let arrival = Arrival::read(
         state,
         config,
@@ -54,7 +80,44 @@ pub(crate) async fn bind_gossip(
         Some(sockets) => sockets,
         None => sockets::bind(bound).await?,
     };
-    Ok((sockets, advertised, clearance))
+    Ok(GossipBinding {
+        sockets,
+        advertised,
+        is_outer,
+        clearance,
+    })
+}
+
+/// Returns the outer address that this process has found, or else that of the previous run, if it leads back to
+/// `sockets`. On another host it does not, so a copied state directory is still recognised by its address.
+async fn confirm_outer_address(
+    config: &Config,
+    hints: &AddressHints,
+    sockets: &Sockets,
+    rng: &mut StdRng,
+) -> io::Result<Option<Advertised>> {
+    if !may_use_outer_address(config) {
+        return Ok(None);
+    }
+    let stored = || LocationRecord::read(&config.state_dir)?.home.outer_addr();
+    let Some(addr) = hints.outer.last().copied().or_else(stored) else {
+        return Ok(None);
+    };
+
+    if !outer_address::leads_back(addr, &sockets.tcp, &OwnNetworks::read()?, rng).await {
+        tracing::info!(%addr, "an outer address does not always lead to this agent, so it is not advertised");
+        return Ok(None);
+    }
+    let because = "the host's address, which leads back to this agent; --advertise picks another";
+    Ok(Some(Advertised {
+        addr,
+        because: because.to_owned(),
+    }))
+}
+
+/// Returns false if a flag names the address, and in a pod, which Kubernetes makes reachable from every node.
+pub(crate) fn may_use_outer_address(config: &Config) -> bool {
+    advertise::is_automatic(config.advertise.as_ref(), config.bind) && !kubernetes::is_in_pod()
 }
 
 /// Chooses the address to advertise. An address that the flags determine always wins. Otherwise the order is:

@@ -25,6 +25,7 @@ use super::{
 };
 use crate::{
     agent::{
+        address::bridge_watch::{BridgeVerdict, BridgeWatch},
         events::{
             dispatch::Dispatcher, server_changes::ServerChanges, snapshot_diff::SnapshotDiffer,
         },
@@ -57,6 +58,8 @@ pub(crate) struct Publisher {
     about: Arc<AgentStartupInfo>,
     discovery: Arc<Discovery>,
     location: Location,
+    /// `None` unless the agent has chosen one of its own addresses, and can restart itself.
+    pub(crate) bridge_watch: Option<BridgeWatch>,
     pub(crate) channels: Arc<LoopChannels>,
     /// The observed state of the local server, if a driver polls it.
     server: Option<Arc<PolledServerStatus>>,
@@ -110,6 +113,7 @@ impl Publisher {
             about,
             discovery,
             location: Location::default(),
+            bridge_watch: None,
             channels,
             server: None,
             operator,
@@ -153,6 +157,7 @@ impl Publisher {
     /// checks, and any request to replace a voter.
     pub(crate) fn apply_results(&mut self, machine: &mut Machine, now: Instant) {
         self.publish_join_results(machine.gossip());
+        self.watch_bridge(machine, now);
 
         let detach = *self.channels.detach.borrow();
         let (results, announced) = {
@@ -215,6 +220,22 @@ impl Publisher {
         let alias_seeds = gossip.alias_seeds();
         if *self.channels.alias_seeds.borrow() != alias_seeds {
             self.channels.alias_seeds.send_replace(alias_seeds);
+        }
+    }
+
+    /// Passes the verdict on the advertised address to bootstrap, to the status, and to the task that restarts the agent.
+    fn watch_bridge(&mut self, machine: &mut Machine, now: Instant) {
+        let Some(watch) = &mut self.bridge_watch else {
+            return;
+        };
+        let verdict = watch.update(machine, &self.discovery.providers, now);
+
+        let is_pending = matches!(verdict, BridgeVerdict::Undecided | BridgeVerdict::Move(_));
+        machine.await_address(is_pending);
+        self.operator
+            .set_unreached(verdict == BridgeVerdict::Unreached);
+        if let BridgeVerdict::Move(addr) = verdict {
+            self.channels.outer_address.send_replace(Some(addr));
         }
     }
 

@@ -120,6 +120,8 @@ pub(crate) struct SeedCoverage {
     pub(crate) is_outdated: bool,
     /// Since when some of a provider's names cannot be looked up.
     pub(crate) unresolved_since: Option<Instant>,
+    /// True while it is open whether a listed address is this node's own.
+    pub(crate) is_address_pending: bool,
 }
 
 impl PeerView {

@@ -141,7 +141,10 @@ impl Gossip {
         }
 
         match packet {
-            Some(Ok(Some(packet))) => self.process_packet(&packet, Transport::Datagram, now),
+            Some(Ok(Some(packet))) => {
+                self.record_probe(from, &packet);
+                self.process_packet(&packet, Transport::Datagram, now);
+            }
             // The message is for another identity. A member that pings a former one is told the current one.
             Some(Ok(None)) => {
                 let reply = packet::prober_of_old_generation(payload, &me)
@@ -150,6 +153,14 @@ impl Gossip {
                 self.run_actions(reply, now);
             }
             Some(Err(_)) | None => self.parts.link.count_refused(),
+        }
+    }
+
+    /// Records the source of `packet` if it is a ping for this node.
+    fn record_probe(&mut self, from: SocketAddr, packet: &SwimPacket<'_>) {
+        let is_ping = matches!(packet.header.message, MessageType::Ping(_));
+        if is_ping && packet.header.dst == self.parts.swim.me() {
+            self.callers.record_probe(from.ip());
         }
     }
 
@@ -443,7 +454,7 @@ impl Gossip {
                     self.parts.link.count_refused();
                     return None;
                 }
-                Some(self.answer_swim(&message, now))
+                Some(self.answer_swim(from, &message, now))
             }
             // Only a requester that holds this node's own key gets a proof.
             Request::Challenge(challenge) => {
@@ -491,6 +502,11 @@ impl Gossip {
         origin: Option<PacketOrigin>,
         now: Instant,
     ) -> Option<Reply> {
+        let own_addr = self.parts.swim.me().addr();
+        if state.sender().is_ok_and(|peer| peer.addr() == own_addr) {
+            self.callers.record_own_dial(from.ip());
+        }
+
         if state.intent() == StateIntent::IdentityQuery {
             // The connection stays open for the real request.
             self.parts.link.expect_follow_up();
@@ -565,12 +581,13 @@ impl Gossip {
     }
 
     /// Processes a SWIM message received over TCP and returns the engine's responses for the same connection.
-    fn answer_swim(&mut self, message: &[u8], now: Instant) -> Reply {
+    fn answer_swim(&mut self, from: SocketAddr, message: &[u8], now: Instant) -> Reply {
         let Ok(packet) = SwimPacket::decode(message) else {
             self.parts.link.count_refused();
             return Reply::Swim(EmbeddedDatagrams::default());
         };
 
+        self.record_probe(from, &packet);
         self.parts.link.begin_tcp_reply(packet.header.src.addr());
         self.process_packet(&packet, Transport::Stream, now);
         let datagrams = self.parts.link.end_tcp_reply();

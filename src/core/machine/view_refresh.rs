@@ -14,7 +14,8 @@ use super::{
 };
 use crate::{
     bootstrap::{
-        Attestation, Certificate, Contact, DataLoss, FounderExpectation, SeedView, Status,
+        Attestation, Certificate, Contact, DataLoss, FounderExpectation, SeedCoverage, SeedView,
+        Status,
     },
     escape::shown,
     gossip::{self, MetadataTooLarge},
@@ -123,8 +124,10 @@ impl Machine {
             .map(|agent| agent.id);
         self.bootstrap.set_running_servers(running);
         self.bootstrap.set_protocols(protocols);
-        self.bootstrap
-            .set_seed_coverage(self.seeds.discovery.coverage());
+        self.bootstrap.set_seed_coverage(SeedCoverage {
+            is_address_pending: self.seeds.is_address_pending,
+            ..self.seeds.discovery.coverage()
+        });
         self.bootstrap.handle_seeds(seeds, now);
 
         self.refresh_tracker.mark_seen(self.membership.index);

@@ -6,6 +6,8 @@ pub type Entry = (&'static str, &'static str, &'static str);
 
 #[rustfmt::skip]
 pub const REASONS: &[Entry] = &[
+    ("address_pending", "The agent is checking whether to advertise the address of its container's host",
+        "Wait"),
     ("agent_rolled_back", "The agent's state was rolled back, and the server has not reported its data",
         "Start the server through `exec`"),
     ("agreeing", "The servers are agreeing on the initial members",

@@ -160,6 +160,7 @@ impl Sources<'_> {
             problems.push(services::cut_off(&me));
         }
         problems.extend(self.lagging_hosts());
+        problems.extend(self.unreached_problem());
         problems.extend(self.unreachable_members());
         problems.extend(state.space.defragmenter().notes(&me, now()));
 
@@ -206,6 +207,25 @@ impl Sources<'_> {
             notes.push(Problem::note(Code::AutoScalingFailed, Some(&me), message).with_fix(fix));
         }
         notes
+    }
+
+    /// Returns a problem if the other hosts do not reach this agent, as on a container bridge without hairpin NAT.
+    fn unreached_problem(self) -> Option<Problem> {
+        if !self.state.status.get().is_unreached {
+            return None;
+        }
+
+        let me = self.own_name();
+        let addr = self.snapshot.about.advertised;
+        let port = addr.port();
+        let message = format!(
+            "no other host reaches {me} at its address {addr}, which the cloud does not list"
+        );
+        let fix = format!(
+            "on a container bridge, publish port {port} for UDP and TCP and start the agent with \
+             --advertise HOST_IP:PUBLISHED_PORT, or use the host's network; otherwise open that port"
+        );
+        Some(Problem::new(Code::MemberUnreachable, Some(&me), message).with_fix(fix))
     }
 
     /// Returns a problem for each member whose messages arrive, but which cannot be reached at its advertised address.

@@ -38,6 +38,12 @@ impl StatusInputs {
         }
     }
 
+    pub(crate) fn set_unreached(&self, is_unreached: bool) {
+        if self.get().is_unreached != is_unreached {
+            self.state.update(|state| state.is_unreached = is_unreached);
+        }
+    }
+
     pub(crate) fn set_unreachable(&self, members: Vec<NodeId>) {
         if self.get().unreachable != members {
             self.state.update(|state| state.unreachable = members);
@@ -55,6 +61,8 @@ pub(crate) struct StatusState {
     pub(crate) voter_list: VoterListReport,
     /// True if the agent's view of the members is incomplete, because it has lost contact.
     pub(crate) is_cut_off: bool,
+    /// True if no cloud lists this agent's address, and no peer on another host has reached it there.
+    pub(crate) is_unreached: bool,
     pub(crate) statefulset: Option<String>,
     pub(crate) notes: Vec<Problem>,
     /// The members whose messages arrive, but that nothing reaches at their advertised address.

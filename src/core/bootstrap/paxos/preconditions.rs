@@ -352,6 +352,9 @@ fn check_coverage(
     if coverage.is_first_poll_running || awaits_provider {
         reasons.push(Reason::UnheardProviders);
     }
+    if coverage.is_address_pending {
+        reasons.push(WaitCause::ADDRESS_PENDING.reason("", "wait a few seconds"));
+    }
 
     // A name that cannot be looked up is awaited for as long as a seed that does not answer.
     if is_strict {

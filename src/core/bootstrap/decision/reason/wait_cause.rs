@@ -92,6 +92,11 @@ impl WaitCause {
         degrades: true,
         sentence: "a lookup of seeds has failed, and may hide the members of an existing cluster",
     };
+    pub(crate) const ADDRESS_PENDING: Self = Self {
+        code: "address_pending",
+        degrades: false,
+        sentence: "a listed instance leads back to this agent, which may have to advertise that address",
+    };
     pub(crate) const INSTANCE_UNREACHABLE: Self = Self {
         code: "instance_unreachable",
         degrades: true,
@@ -180,6 +185,7 @@ impl WaitCause {
         Self::STATE_LIMIT,
         Self::FOUNDERS_REPLACED,
         Self::DATA_MOVED,
+        Self::ADDRESS_PENDING,
     ];
 
     /// Returns true if `code` is the cause of an agent that stays away from its cluster because it may be a copy.
