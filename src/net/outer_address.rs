@@ -49,7 +49,7 @@ impl OwnNetworks {
     }
 
     /// Returns true if `ip` is in one of the networks. In a container, that is the bridge and the host's end of it.
-    fn contains(&self, ip: IpAddr) -> bool {
+    pub(crate) fn contains(&self, ip: IpAddr) -> bool {
         self.0.iter().any(|network| network.contains(&ip))
     }
 }

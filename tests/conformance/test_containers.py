@@ -219,6 +219,8 @@ def test_agents_on_separate_bridges_form_a_quorum(deployment, aws):
             assert quorum["has_quorum"] and quorum["voters_alive"] == 3
         return {it["id"] for it in members}
 
+    # Docker lets a container reach its own published port. Debian 12's podman does only if the bridge does not filter.
+    on_each(hosts, lambda host: host.check("sysctl --ignore net.bridge.bridge-nf-call-iptables=0"))
     on_each(hosts, lambda host: host.check(command))
     node_ids = eventually(check)
     for host in hosts:

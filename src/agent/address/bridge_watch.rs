@@ -13,10 +13,11 @@ use crate::{
     snapshot::ProviderReport,
 };
 
-/// Probe periods for which the agent waits for a direct probe before it moves. A member gets one in each period.
-const PERIODS_BEFORE_MOVE: u32 = 3;
-/// Probe periods without a probe after which `status` reports it. Another datacenter sends one in eight.
-const PERIODS_BEFORE_REPORT: u32 = 20;
+/// Probe periods for which the agent waits for a direct probe before it moves. A member gets one in each period, once
+/// the news of its join has spread.
+const PERIODS_BEFORE_MOVE: u32 = 6;
+/// Probe periods without a probe after which `status` reports it. Another datacenter may probe only in one of eight.
+const PERIODS_BEFORE_REPORT: u32 = 60;
 
 /// What to do about the advertised address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -143,11 +144,12 @@ mod tests {
             (0, Some(host), false, Undecided),
             (2, None, false, Stay),
             (3, Some(host), true, Undecided),
-            (6, Some(host), true, Move(host)),
-            (22, None, true, Stay),
-            (23, None, true, Unreached),
-            (24, None, false, Stay),
-            (25, None, true, Stay),
+            (8, Some(host), true, Undecided),
+            (9, Some(host), true, Move(host)),
+            (62, None, true, Stay),
+            (63, None, true, Unreached),
+            (64, None, false, Stay),
+            (65, None, true, Stay),
         ] {
             let verdict = watch.decide(candidate, lacks_probes, period, start + period * second);
 

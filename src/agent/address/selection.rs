@@ -104,7 +104,12 @@ async fn confirm_outer_address(
         return Ok(None);
     };
 
-    if !outer_address::leads_back(addr, &sockets.tcp, &OwnNetworks::read()?, rng).await {
+    // The previous run may have had a virtual IP in `--advertise`.
+    let networks = OwnNetworks::read()?;
+    if networks.contains(addr.ip()) {
+        return Ok(None);
+    }
+    if !outer_address::leads_back(addr, &sockets.tcp, &networks, rng).await {
         tracing::info!(%addr, "an outer address does not always lead to this agent, so it is not advertised");
         return Ok(None);
     }
