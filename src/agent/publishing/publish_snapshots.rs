@@ -157,7 +157,7 @@ impl Publisher {
     /// checks, and any request to replace a voter.
     pub(crate) fn apply_results(&mut self, machine: &mut Machine, now: Instant) {
         self.publish_join_results(machine.gossip());
-        self.watch_bridge(machine, now);
+        let is_address_pending = self.watch_bridge(machine, now);
 
         let detach = *self.channels.detach.borrow();
         let (results, announced) = {
@@ -165,10 +165,12 @@ impl Publisher {
             (own_checks.results(), own_checks.announced())
         };
         let check_specs = announced_check::encode(&announced);
+        // On another host, the present address may be that of an unrelated container.
+        let is_withdrawn = *self.channels.is_draining.borrow() || is_address_pending;
         let checks = check_results::encode(
             &results,
             &machine.gossip().own_metadata().endpoints,
-            *self.channels.is_draining.borrow(),
+            is_withdrawn,
         );
         let failures = check_failures::encode(self.channels.endpoint_checks.borrow().failures());
         let endpoint_ips = endpoint_ips::encode(
@@ -224,9 +226,10 @@ impl Publisher {
     }
 
     /// Passes the verdict on the advertised address to bootstrap, to the status, and to the task that restarts the agent.
-    fn watch_bridge(&mut self, machine: &mut Machine, now: Instant) {
+    /// Returns true if the agent may be about to move.
+    fn watch_bridge(&mut self, machine: &mut Machine, now: Instant) -> bool {
         let Some(watch) = &mut self.bridge_watch else {
-            return;
+            return false;
         };
         let verdict = watch.update(machine, &self.discovery.providers, now);
 
@@ -237,6 +240,7 @@ impl Publisher {
         if let BridgeVerdict::Move(addr) = verdict {
             self.channels.outer_address.send_replace(Some(addr));
         }
+        is_pending
     }
 
     /// Stores a provider's status. Returns true if it has been polled since its previous status.
