@@ -11,6 +11,7 @@ mod detector_experiments;
 mod encryption;
 mod event_costs;
 mod failure_detection;
+mod fleet;
 mod foca_workarounds;
 mod large_seed_lists;
 mod lifecycle;

@@ -126,7 +126,7 @@ pub(crate) struct Simulation {
     /// Number of polls that all hosts have made.
     pub(crate) provider_calls: u64,
     queue: SimEventQueue,
-    rng: StdRng,
+    pub(crate) rng: StdRng,
     /// History of the membership changes that the hosts have published.
     pub(crate) history: MembershipHistory,
     /// Everything sent, in order, as a running hash.
@@ -316,7 +316,7 @@ impl Simulation {
                 frame,
                 ..
             } => {
-                let from_addr = self.hosts[from].addr;
+                let from_addr = self.source_addr(from);
                 let answer = match self.hosts[node].process.as_mut() {
                     None => Err(DialError::Refused),
                     Some(gossip) => {

@@ -1,5 +1,7 @@
 //! Scales down tests that use many random seeds, so that `tests/run` stays fast.
 
+use std::ops::Range;
+
 use crate::support::environment;
 
 /// A quick run takes only the first sixteenth of the seeds.
@@ -12,6 +14,11 @@ pub(crate) fn scaled(all: u64) -> u64 {
     } else {
         all
     }
+}
+
+/// Returns the first of `all` seeds, as many as [`scaled`] gives, unless `variable` selects another range.
+pub(crate) fn selected(variable: &str, all: u64) -> Range<u64> {
+    environment::range(variable, 0..scaled(all))
 }
 
 /// Returns every case with a seed, and repeats the cases until `all` seeds are used. A quick run has fewer repetitions,

@@ -1,12 +1,13 @@
 //! Counts what ordinary events cost each member beyond its idle cost, and compares two sizes of fleet.
 
-mod fleet;
 mod overload;
 
 use std::time::Duration;
 
-use self::fleet::{Fleet, FleetEvent, SECOND};
-use super::scale::cpu_time;
+use super::{
+    fleet::{Fleet, FleetEvent, SECOND},
+    scale::cpu_time,
+};
 
 const MEASURES: [&str; 3] = ["bytes", "connections", "work"];
 
@@ -67,6 +68,7 @@ fn costs_among(size: u32) -> Vec<EventCost> {
     let mut fleet = Fleet::grow_to(size, 0);
     fleet.world.run_for(10 * SECOND);
     let (idle, idle_time) = measure(&mut fleet, |fleet| fleet.world.run_for(10 * SECOND));
+    eprintln!("{size} members, at rest: {MEASURES:?} {idle:?} in {idle_time:.1?}");
 
     let mut costs = Vec::new();
     for event in EVENTS {

@@ -10,7 +10,7 @@ use rand::{
 };
 
 use crate::{
-    support::{environment, seed_count},
+    support::seed_count,
     world::{
         HostIndex,
         services::{
@@ -196,16 +196,8 @@ fn each_mutant_is_caught() {
 }
 
 fn check_random_events(sizes: &[usize], usual_seeds: u64) {
-    let seeds = match environment::text("VIEW_SEEDS") {
-        Some(range) => {
-            let (first, end) = range.split_once("..").unwrap();
-            first.parse().unwrap()..end.parse().unwrap()
-        }
-        None => 0..seed_count::scaled(usual_seeds),
-    };
-
     let mut failures = Vec::new();
-    for seed in seeds {
+    for seed in seed_count::selected("VIEW_SEEDS", usual_seeds) {
         for &size in sizes {
             let mut fleet = ServiceFleet::start(size, seed, None);
             let events = [(); EVENTS_PER_SEED].map(|()| *EVENTS.choose(fleet.rng()).unwrap());

@@ -22,6 +22,8 @@ const HANDSHAKE_RETRY: Duration = Duration::from_secs(1);
 const STREAM_TIMEOUT: Duration = Duration::from_secs(3);
 /// Initial retransmission timeout of a lost segment; it doubles on each retry.
 const RETRANSMIT: Duration = Duration::from_millis(200);
+/// The payload of an IPv4 packet of 200 bytes.
+const MAX_SMALL_DATAGRAM: usize = 172;
 
 /// Network faults and host locations.
 pub(crate) struct SimNetwork {
@@ -41,6 +43,8 @@ pub(crate) struct SimNetwork {
     pub(crate) udp_cuts: BTreeSet<(HostIndex, HostIndex)>,
     /// Hosts that nothing reaches at their advertised addresses. The connections that they open still work.
     pub(crate) misaddressed: BTreeSet<HostIndex>,
+    /// Hosts that neither send nor receive a datagram that is large enough to carry a record.
+    pub(crate) loses_large_datagrams: BTreeSet<HostIndex>,
     /// Sequence numbers of the packets to drop. Datagrams and TCP connections are counted together, from 1.
     pub(crate) dropped_packets: RangeInclusive<u64>,
     /// Number of packets sent so far.
@@ -69,6 +73,7 @@ impl Default for SimNetwork {
             cuts: BTreeSet::new(),
             udp_cuts: BTreeSet::new(),
             misaddressed: BTreeSet::new(),
+            loses_large_datagrams: BTreeSet::new(),
             dropped_packets: 0..=0,
             sent: 0,
             positions: BTreeMap::new(),
@@ -194,6 +199,15 @@ impl Simulation {
     pub(crate) fn heal(&mut self) {
         self.network.cuts.clear();
         self.network.udp_cuts.clear();
+        self.network.loses_large_datagrams.clear();
+    }
+
+    /// Returns the address from which a host's packets come. A NAT replaces that of a misaddressed one.
+    pub(super) fn source_addr(&self, host: HostIndex) -> SocketAddr {
+        if self.network.misaddressed.contains(&host) {
+            return Self::addr_of(host);
+        }
+        self.hosts[host].addr
     }
 
     /// Returns the one-way delay: the host's own, plus the distance if the hosts have positions.
@@ -259,10 +273,12 @@ impl Simulation {
             self.network.cross_site_bytes += payload.len() as u64;
             lost |= self.rng.random_bool(self.network.link_loss);
         }
+        let is_too_large_for = |host| self.network.loses_large_datagrams.contains(host);
+        lost |= payload.len() > MAX_SMALL_DATAGRAM && [from, to].iter().any(is_too_large_for);
         lost |= self.network.misaddressed.contains(&to);
         let payload = self.forge_coordinate(from, payload);
         if !lost && !self.network.is_cut(from, to) && !self.network.udp_cuts.contains(&(from, to)) {
-            let from = self.hosts[from].addr;
+            let from = self.source_addr(from);
             if let Some(DatagramDuplication {
                 fraction: share,
                 max_delay: latest,

@@ -20,6 +20,7 @@ use super::{HostIndex, Simulation};
 
 /// Checks, probes and views advance in these steps. Gossip keeps its exact times.
 const TICK: Duration = Duration::from_millis(50);
+const BRIDGE_IP: [u8; 4] = [172, 17, 0, 2];
 /// The first hosts of a fleet have clients.
 pub(crate) const MAX_CLIENTS: usize = 3;
 
@@ -234,14 +235,19 @@ impl ServiceFleet {
         self.rewire();
     }
 
-    /// Makes the address that a host advertises lead to another web server, or to the host again.
+    /// Makes a host's next agent advertise an address that leads to another web server, or its own again.
     pub(crate) fn misaddress(&mut self, host: HostIndex, is_misaddressed: bool) {
+        self.world.crash(host);
         self.hosts[host].is_misaddressed = is_misaddressed;
+
+        let mut addr = Simulation::addr_of(host);
         if is_misaddressed {
+            addr.set_ip(BRIDGE_IP.into());
             self.world.network.misaddressed.insert(host);
         } else {
             self.world.network.misaddressed.remove(&host);
         }
+        self.world.move_to_address(host, addr);
     }
 
     fn close_client(&mut self, host: HostIndex) {

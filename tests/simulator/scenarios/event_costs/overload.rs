@@ -4,8 +4,10 @@ use std::time::Duration;
 
 use chronik_core::membership::MemberStatus;
 
-use super::fleet::{Fleet, FleetEvent, SECOND};
-use crate::world::{HostIndex, Simulation};
+use crate::{
+    scenarios::fleet::{Fleet, FleetEvent, SECOND},
+    world::{HostIndex, Simulation},
+};
 
 /// About six times the work at rest.
 const WORK_PER_PERIOD: u64 = 10;
