@@ -19,7 +19,7 @@ Figures = dict[str, float | None]
 HostCheck = Callable[[int], bool]
 
 # chronik-agent announces an event for five minutes, so that row comes last.
-ROWS = ["growth", "restart", "tags", "blip", "starved", "event"]
+ROWS = ["growth", "restart", "tags", "host_blip", "blip", "partition", "starved", "event"]
 BOOTSTRAP_S = 5
 GROWTH_TAIL_S = 10
 IDLE_S = 10
@@ -30,7 +30,12 @@ RESTARTS = 8
 EVENT_BYTES = 500
 # The previous row may have overloaded the machine. Agents then stay slow for this long, and would overlook a blip.
 SLOWDOWN_S = 15
+HOST_BLIP_S = 2
 BLIP_S = 3
+# Long enough for both sides to declare each other failed, also with Serf's timeouts.
+PARTITION_S = 30
+PARTITION_CAP_S = 60
+PARTITION_POLL_S = 0.2
 LIMIT_MILLICORES = 10
 # Traffic is normal if the average member exceeds its idle rate by less than this. Serf's state exchanges need the margin.
 QUIET_MARGIN_BYTES_PER_S = 700
@@ -160,11 +165,31 @@ class StormFleet:
             list(pool.map(lambda host: self.adapter.set_tag(self.cluster, host, "v2"), self.hosts))
         return self._costs_since(before, self._lists_tag("v2", len(self.hosts)))
 
+    def host_blip(self) -> Figures:
+        before = self._usage()
+        self._cut_off(self.hosts[-2:-1], HOST_BLIP_S)
+        return self._costs_since(before, self._lists_all)
+
     def blip(self) -> Figures:
         time.sleep(SLOWDOWN_S)
         before = self._usage()
         self._cut_off_zone()
         return self._costs_since(before, self._lists_all)
+
+    def partition(self) -> Figures:
+        """Measures the time from the end of a partition until every member has listed all others as alive."""
+        time.sleep(SLOWDOWN_S)
+        self._cut_off_zone(PARTITION_S)
+
+        healed = now()
+        late = list(self.hosts)
+        while late and now() < healed + PARTITION_CAP_S:
+            time.sleep(PARTITION_POLL_S)
+            # Queries take CPU time from the agents, so they stop at the first member that is late.
+            while late and self._lists_all(late[-1]):
+                late.pop()
+
+        return {"cap_s": PARTITION_CAP_S, "agreed_s": None if late else round(now() - healed, 1)}
 
     def event(self) -> Figures:
         before = self._usage()
@@ -264,11 +289,13 @@ class StormFleet:
     def _is_quiet(self, used: Usage) -> bool:
         return used.bytes_per_s < self.idle.bytes_per_s + QUIET_MARGIN_BYTES_PER_S
 
-    def _cut_off_zone(self) -> None:
-        """Separates every third host, including one seed, from the others for a moment."""
-        zone = self.hosts[2::3]
-        self.cluster.net.rules(cut=(zone, [host for host in self.hosts if host not in zone]))
-        time.sleep(BLIP_S)
+    def _cut_off_zone(self, seconds: float = BLIP_S) -> None:
+        """Separates every third host, including one seed, from the others."""
+        self._cut_off(self.hosts[2::3], seconds)
+
+    def _cut_off(self, side: range, seconds: float) -> None:
+        self.cluster.net.rules(cut=(side, [host for host in self.hosts if host not in side]))
+        time.sleep(seconds)
         self.cluster.net.rules()
 
     def _start(self, host: int) -> float:

@@ -198,18 +198,29 @@ pub(super) fn storms(rows: &[Row]) -> String {
         "/busiest_bytes",
         1024.0,
     )];
+    let at_rest = [
+        ("traffic (bytes/s)", "/idle_Bps", 1.0),
+        ("CPU (millicores)", "/idle_millicores", 1.0),
+    ];
+    let partition = [("time until all agree (s)", "/agreed_s", 1.0)];
     let starved = [
         ("time to settle (s)", "/settled_s", 1.0),
         ("agents that exit", "/exited", 1.0),
     ];
     let cases = [
         ("Growth", "storm_growth", growth.to_vec()),
+        ("At rest", "storm_growth", at_rest.to_vec()),
         ("Each rolling restart", "storm_restart", per_member.to_vec()),
         ("A tag change on all", "storm_tags", per_member.to_vec()),
         (
             "An event of 500 bytes",
             "storm_event",
             [&busiest[..], &per_member].concat(),
+        ),
+        (
+            "One host is cut off for 2 s",
+            "storm_host_blip",
+            per_member.to_vec(),
         ),
         (
             "A third is cut off for 3 s",
@@ -220,6 +231,11 @@ pub(super) fn storms(rows: &[Row]) -> String {
             "The same, limited to 10m of CPU each",
             "storm_starved",
             starved.to_vec(),
+        ),
+        (
+            "A third is cut off for 30 s",
+            "storm_partition",
+            partition.to_vec(),
         ),
     ];
 

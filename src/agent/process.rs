@@ -111,7 +111,12 @@ async fn run_until_restart(
     if may_use_outer_address(&config) && !is_outer && !agent.is_quarantined() {
         // A server that has run at this address may be known by it, to the other containers on its bridge.
         let is_known_here = agent.has_started_server && previous_ip == Some(current.ip());
-        let watch = BridgeWatch::new(OwnNetworks::read()?, !is_known_here, hints.outer.clone());
+        let watch = BridgeWatch::new(
+            OwnNetworks::read()?,
+            !is_known_here,
+            previous_ip.is_none(),
+            hints.outer.clone(),
+        );
         agent.event_loop.set_bridge_watch(watch);
     }
 

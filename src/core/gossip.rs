@@ -52,7 +52,7 @@ pub use self::{
     },
     member_query::{MemberQuery, QueryAnswer, RemoteMembers},
     net::dial_queue::DialStats,
-    output::{Dial, DialError, Event, ExchangeId, JoinId, KeysId, Transmit},
+    output::{Dial, DialError, Event, ExchangeId, JoinId, KeysId, Silence, Transmit},
     settings::Settings,
     swim::foca_adapter::Backlog,
     timing_profiles::{REAPED_AFTER, Timing},
@@ -503,17 +503,16 @@ impl Gossip {
     }
 
     /// Returns true if a member's agent has been running although nothing reached it at its advertised address. That
-    /// lasts until it answers there or restarts.
+    /// lasts until it answers there, or moves.
     #[doc(hidden)]
     pub fn is_unreachable(&self, id: NodeId) -> bool {
         self.parts.detector.is_unreachable(&id)
     }
 
-    /// Returns the last time at which this node had heard from none of the live members for three probe periods.
     #[doc(hidden)]
-    pub fn silent_at(&self, now: Instant) -> Option<Instant> {
+    pub fn last_silence(&self, now: Instant) -> Option<Silence> {
         let context = gossip_context!(self.parts, now);
-        self.parts.detector.silent_at(&context)
+        self.parts.detector.last_silence(&context)
     }
 
     /// Returns true if this node has ever heard from another node.

@@ -58,6 +58,7 @@ impl OwnNetworks {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Evidence<'a> {
     pub(crate) networks: &'a OwnNetworks,
+    pub(crate) seeds: &'a [SocketAddr],
     /// The addresses that a cloud lists for its instances. Any other seed may be a load balancer.
     pub(crate) instances: &'a [SocketAddr],
     /// The seeds that have so far led only to this agent.
@@ -68,14 +69,14 @@ pub(crate) struct Evidence<'a> {
 }
 
 impl Evidence<'_> {
-    /// Returns true if the agent is certainly not hidden by a bridge: the cloud lists one of its own addresses, or a probe
+    /// Returns true if the agent is certainly not hidden by a bridge: one of its own addresses is a seed, or a probe
     /// has come through a router. Containers on the same bridge reach each other in any case.
     pub(crate) fn is_direct(&self) -> bool {
         let networks = self.networks;
-        let mut instances = self.instances.iter();
+        let mut seeds = self.seeds.iter();
         let mut probers = self.callers.probers.iter();
 
-        instances.any(|addr| networks.has_address(addr.ip()))
+        seeds.any(|addr| networks.has_address(addr.ip()))
             || probers.any(|ip| !networks.contains(*ip))
     }
 
@@ -92,7 +93,11 @@ impl Evidence<'_> {
     /// Returns true if there are peers that should have probed this agent, and none has. Probes from its own network
     /// count only if most peers are there, because those of a few others may take long to come round.
     pub(crate) fn lacks_probes(&self) -> bool {
-        if self.peers.is_empty() || self.outer_instances().next().is_none() {
+        let has_outer_seed = self
+            .seeds
+            .iter()
+            .any(|addr| !self.networks.contains(addr.ip()));
+        if self.peers.is_empty() || !has_outer_seed {
             return false;
         }
 
@@ -100,6 +105,11 @@ impl Evidence<'_> {
         let is_neighbour = |ip| self.networks.contains(ip) && !self.networks.has_address(ip);
         let neighbours = self.peers.iter().filter(|ip| is_neighbour(**ip)).count();
         self.callers.probers.is_empty() || 2 * neighbours <= self.peers.len()
+    }
+
+    /// Returns true if a cloud lists instances, and none is in one of this agent's networks.
+    pub(crate) fn is_apart_from_instances(&self) -> bool {
+        !self.instances.is_empty() && self.outer_instances().count() == self.instances.len()
     }
 
     fn outer_instances(&self) -> impl Iterator<Item = SocketAddr> {
@@ -286,6 +296,7 @@ mod tests {
         let addrs = |texts| ips(texts).map(|ip| SocketAddr::new(ip, 7946));
         let evidence = Evidence {
             networks: &OwnNetworks(vec![format!("{CONTAINER}/16").parse().unwrap()]),
+            seeds: &Vec::from_iter(addrs(case.instances)),
             instances: &Vec::from_iter(addrs(case.instances)),
             own_seeds: &addrs(case.own_seeds).collect(),
             callers: &Callers {

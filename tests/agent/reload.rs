@@ -377,6 +377,24 @@ fn new_token_applies_after_reload() {
 
 /// Only `open` accepts connections, and it never responds.
 #[test]
+fn local_address_decides_a_check_and_is_not_announced() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let open = listener.local_addr().unwrap().port();
+    let (agent, _dir) = start_with_config(&format!(
+        "endpoint = ['inner=:1', 'outer=:{open}']
+         endpoint-check = ['inner=tcp address=127.0.0.1:{open}', 'outer=tcp address=127.0.0.1:1']"
+    ));
+
+    let expected = json!({"inner": "passing", "outer": "failing"});
+    poll_until(TIMEOUT, || {
+        let found = agent.get("/v1/members").json()["members"][0]["checks"].clone();
+        (found == expected).then_some(()).ok_or(found.to_string())
+    });
+
+    assert_eq!(own_tags(&agent)["chronik.check_specs"], Value::Null);
+}
+
+#[test]
 fn checks_reload_with_their_endpoints() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let open = listener.local_addr().unwrap().port();

@@ -17,6 +17,7 @@ mod large_seed_lists;
 mod lifecycle;
 mod long_running;
 mod mass_failure;
+mod missed_changes;
 mod observers;
 mod partition_recovery;
 mod probe_interval;

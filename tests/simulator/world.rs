@@ -127,6 +127,8 @@ pub(crate) struct Simulation {
     pub(crate) provider_calls: u64,
     queue: SimEventQueue,
     pub(crate) rng: StdRng,
+    /// True if the hosts that are added from now on gossip like release 0.4.0.
+    pub(crate) adds_older_hosts: bool,
     /// History of the membership changes that the hosts have published.
     pub(crate) history: MembershipHistory,
     /// Everything sent, in order, as a running hash.
@@ -151,6 +153,7 @@ impl Simulation {
             network: SimNetwork::default(),
             disk: SimDiskFaults::default(),
             hosts: Vec::new(),
+            adds_older_hosts: false,
             by_addr: BTreeMap::new(),
             balancers: BTreeMap::new(),
             poll_mutant: None,
@@ -190,7 +193,7 @@ impl Simulation {
             bootstrap_settings: None,
             server: None,
             skew_ms: 0,
-            has_older_gossip: false,
+            has_older_gossip: self.adds_older_hosts,
             metadata: None,
             process: None,
             boot: 0,

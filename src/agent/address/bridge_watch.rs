@@ -23,6 +23,8 @@ const PERIODS_BEFORE_REPORT: u32 = 60;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BridgeVerdict {
     Stay,
+    /// The agent has just started for the first time, in another network than all instances.
+    Unverified,
     /// The agent moves soon, unless a peer reaches it first.
     Undecided,
     Move(SocketAddr),
@@ -37,18 +39,28 @@ pub(crate) struct BridgeWatch {
     may_move: bool,
     /// The outer addresses that this process has tested in vain.
     rejected: Vec<SocketAddr>,
+    is_first_start: bool,
     is_direct: bool,
+    /// The time of the first seeds.
+    listed_at: Option<Instant>,
     candidate_since: Option<Instant>,
     unprobed_since: Option<Instant>,
 }
 
 impl BridgeWatch {
-    pub(crate) fn new(networks: OwnNetworks, may_move: bool, rejected: Vec<SocketAddr>) -> Self {
+    pub(crate) fn new(
+        networks: OwnNetworks,
+        may_move: bool,
+        is_first_start: bool,
+        rejected: Vec<SocketAddr>,
+    ) -> Self {
         Self {
             networks,
             may_move,
             rejected,
+            is_first_start,
             is_direct: false,
+            listed_at: None,
             candidate_since: None,
             unprobed_since: None,
         }
@@ -60,18 +72,20 @@ impl BridgeWatch {
         providers: &[ProviderReport],
         now: Instant,
     ) -> BridgeVerdict {
-        if self.is_direct || providers.iter().all(|report| report.instances.is_empty()) {
+        if self.is_direct || providers.iter().all(|report| report.addrs.is_empty()) {
             return BridgeVerdict::Stay;
         }
 
         let gossip = machine.gossip();
         let instances = providers.iter().flat_map(|report| report.instances.keys());
+        let seeds = providers.iter().flat_map(|report| &report.addrs);
         let (own_seeds, other_seeds): (BTreeSet<_>, _) = gossip
             .alias_seeds()
             .into_iter()
             .partition(|addr| gossip.is_own(*addr));
         let evidence = Evidence {
             networks: &self.networks,
+            seeds: &Vec::from_iter(seeds.copied()),
             instances: &Vec::from_iter(instances.copied()),
             own_seeds: &own_seeds,
             callers: gossip.callers(),
@@ -86,7 +100,17 @@ impl BridgeWatch {
             .candidates()
             .find(|addr| self.may_move && !self.rejected.contains(addr));
         let lacks_probes = evidence.lacks_probes();
-        self.decide(candidate, lacks_probes, gossip.timing().probe_period, now)
+        let is_apart = evidence.is_apart_from_instances();
+        let period = gossip.timing().probe_period;
+        let verdict = self.decide(candidate, lacks_probes, period, now);
+
+        // The join can be faster than the connection that leads back.
+        let is_early = now < *self.listed_at.get_or_insert(now) + period * PERIODS_BEFORE_MOVE;
+        let may_be_hidden = self.is_first_start && is_early && is_apart;
+        if verdict == BridgeVerdict::Stay && may_be_hidden {
+            return BridgeVerdict::Unverified;
+        }
+        verdict
     }
 
     fn decide(
@@ -138,7 +162,7 @@ mod tests {
         let host: SocketAddr = "10.0.0.1:7946".parse().unwrap();
         let period = Duration::from_secs(1);
         let start = now();
-        let mut watch = BridgeWatch::new(OwnNetworks::default(), true, Vec::new());
+        let mut watch = BridgeWatch::new(OwnNetworks::default(), true, false, Vec::new());
 
         for (second, candidate, lacks_probes, expected) in [
             (0, Some(host), false, Undecided),

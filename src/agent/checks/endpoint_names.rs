@@ -68,16 +68,21 @@ async fn resolve(name: &str, own: IpAddr, handle: &Handle) {
         Ok(addrs) => addrs.map(|addr| addr.ip()).collect(),
         Err(error) => {
             tracing::debug!(name, %error, "the host of an endpoint cannot be resolved");
-            return;
+            Vec::new()
         }
     };
 
     let resolved = &handle.channels.resolved_names;
     let previous = resolved.borrow().get(name).copied();
-    if let Some(ip) = endpoint_ips::choose(&found, previous, own)
-        && Some(ip) != previous
-    {
-        resolved.send_modify(|resolved| _ = resolved.insert(name.to_owned(), ip));
-        handle.channels.refresh.notify_one();
+    let chosen = endpoint_ips::choose(&found, previous, own);
+    if chosen == previous {
+        return;
     }
+
+    // The last address of a stopped container may belong to another by now.
+    resolved.send_modify(|resolved| {
+        resolved.remove(name);
+        resolved.extend(chosen.map(|ip| (name.to_owned(), ip)));
+    });
+    handle.channels.refresh.notify_one();
 }

@@ -331,6 +331,10 @@ impl EventLoop {
     /// Passes the providers' current seeds, zone and region to the state machine.
     fn apply_provider_results(&mut self, now: Instant) {
         self.publisher.announce_location(&mut self.machine, now);
+        // The first join must not offer an address that a container bridge may hide.
+        if self.publisher.bridge_watch.is_some() && self.leaving.deadline.is_none() {
+            self.publisher.apply_results(&mut self.machine, now);
+        }
 
         let providers = self.publisher.channels.seeds.borrow();
         self.machine.set_providers(&providers, now);

@@ -240,7 +240,7 @@ impl Publisher {
         if let BridgeVerdict::Move(addr) = verdict {
             self.channels.outer_address.send_replace(Some(addr));
         }
-        is_pending
+        is_pending || verdict == BridgeVerdict::Unverified
     }
 
     /// Stores a provider's status. Returns true if it has been polled since its previous status.

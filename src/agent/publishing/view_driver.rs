@@ -54,7 +54,7 @@ impl ViewDriver {
             membership: machine.membership(),
             has_joined: gossip.joined(),
             is_stale: gossip.is_stale(now),
-            silent_at: gossip.silent_at(now),
+            last_silence: gossip.last_silence(now),
             is_unreachable: &|member| gossip.is_unreachable(member.id),
             has_proven_address: &|member| gossip.has_proven_address(member),
             providers: &channels.seeds.borrow(),

@@ -11,12 +11,12 @@ use tokio::task::JoinSet;
 
 use crate::storage::{peer_ids, state_dir::StateDir};
 
-/// Shortest interval between two writes of the members' addresses.
-const MIN_WRITE_INTERVAL: Duration = Duration::from_secs(10);
-/// The same while fewer than [`ENOUGH_PEERS`] are cached. If all hosts restart with only their first peer, they may form
-/// islands.
-const EARLY_WRITE_INTERVAL: Duration = Duration::from_millis(500);
-const ENOUGH_PEERS: usize = 8;
+/// The time between two writes grows by this much with each member, because a large fleet changes all the time.
+const INTERVAL_PER_PEER: Duration = Duration::from_millis(10);
+/// A small fleet's list must be recent: a restarted agent probes the members in it, and might take another application
+/// for one that has gone. Hosts that all restart with only their first peer may also form islands.
+const MIN_INTERVAL: Duration = Duration::from_millis(500);
+const MAX_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The most recently cached addresses, and any write in progress.
 pub(crate) struct PeerAddressCache {
@@ -56,12 +56,8 @@ impl PeerAddressCache {
         }
 
         self.peers.clone_from(&peers);
-        let interval = if peers.len() < ENOUGH_PEERS {
-            EARLY_WRITE_INTERVAL
-        } else {
-            MIN_WRITE_INTERVAL
-        };
-        self.next_write_at = now + interval;
+        let interval = INTERVAL_PER_PEER * u32::try_from(peers.len()).unwrap_or(u32::MAX);
+        self.next_write_at = now + interval.clamp(MIN_INTERVAL, MAX_INTERVAL);
 
         let state = self.state.clone();
         self.writes.spawn_blocking(move || {
@@ -113,7 +109,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn changes_are_saved_twice_a_second_and_every_ten_seconds_from_eight_peers_on() {
+    async fn changes_are_saved_twice_a_second_and_less_often_among_many_peers() {
         let dir = tempfile::tempdir().unwrap();
         let state = StateDir::open(&dir.path().join("state")).unwrap();
         let start = now();
@@ -121,13 +117,13 @@ mod tests {
 
         for (millis, members, saved) in [
             (0, 7, 7),
-            (499, 8, 7),
-            (500, 8, 8),
-            (10_499, 9, 8),
+            (499, 200, 7),
+            (500, 200, 200),
+            (2_499, 9, 200),
             // Neither an unchanged list nor an empty one is written, so they do not delay the next write.
-            (10_500, 8, 8),
-            (10_500, 0, 8),
-            (10_500, 9, 9),
+            (2_500, 200, 200),
+            (2_500, 0, 200),
+            (2_500, 9, 9),
         ] {
             let now = start + Duration::from_millis(millis);
 

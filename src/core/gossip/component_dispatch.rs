@@ -32,10 +32,14 @@ use super::{
     keyring_rpc::KeyringRpc,
     leave,
     members::{MemberLiveness, MemberTable, RefreshResult},
-    net::{packet_io::Link, request_content::DialContent},
+    net::{
+        packet_io::Link,
+        request_content::{DialContent, Recipient},
+    },
     output::{Dial, Event},
     read_only_context::gossip_context,
     swim::{
+        codec::put_item,
         foca_adapter::{FocaAdapter, FocaOutput, OutgoingMessage},
         member::{MemberState, SwimStatus},
         message::MessageType,
@@ -53,7 +57,7 @@ use super::{
 use crate::{
     membership::{MemberStatus, Metadata},
     node::{NodeId, Role},
-    wire::{Kind, MemberKeys},
+    wire::{Kind, MAX_PAYLOAD, MemberKeys},
 };
 
 /// Number of members heard from up to which this node counts as having just joined.
@@ -93,6 +97,8 @@ pub(super) struct GossipComponents {
     pub(super) actions: ActionQueue,
     pub(super) timing: Timing,
     pub(super) phase: GossipPhase,
+    /// True once a member has answered the request with this node's last record.
+    pub(super) has_handed_over: bool,
     /// Events for the caller.
     pub(super) events: VecDeque<Event>,
 }
@@ -253,7 +259,36 @@ impl GossipComponents {
         if self.link.is_unlimited(to) {
             self.coordinates.append_to(&mut message);
         }
+        self.append_digest(message.header.message, &mut message.bytes, now);
         self.link.send_swim(to, &message.bytes);
+    }
+
+    /// Adds the digest of the member table to an encoded message, if that is a ping and has room.
+    fn append_digest(&mut self, message: MessageType, ping: &mut Vec<u8>, now: Instant) {
+        let MessageType::Ping(number) = message else {
+            return;
+        };
+        let context = gossip_context!(self, now);
+        let Some(digest) = self
+            .anti_entropy
+            .comparison()
+            .digest_for_ping(number, &context)
+        else {
+            return;
+        };
+        let item = digest.encode();
+
+        // Sweeps are disabled only in simulations of release 0.4.0.
+        let fits = ping.len() + size_of::<u16>() + item.len() <= MAX_PAYLOAD;
+        if fits && self.detector.sweeps().is_enabled() {
+            put_item(&item, ping);
+        }
+    }
+
+    /// Records that a message has arrived directly from `sender`.
+    pub(super) fn record_contact(&mut self, sender: Peer, now: Instant) {
+        self.detector.end_silence(&gossip_context!(self, now));
+        self.members.record_contact(sender, now);
     }
 
     /// Propagates member table changes to the other components.
@@ -268,13 +303,14 @@ impl GossipComponents {
             // time.
             if let Some(until) = self.detector.record_change(change, &self.timing, now) {
                 self.timers.schedule(until, TimerEvent::RefreshDegraded(id));
-                if change.after.status == MemberStatus::Alive {
-                    self.actions
-                        .defer([Action::CheckAddress(change.after.peer)]);
-                }
             }
-            self.members
-                .set_degraded(id, self.detector.is_degraded(id, now));
+
+            let is_degraded = self.detector.is_degraded(id, now);
+            self.members.set_degraded(id, is_degraded);
+            if is_degraded && change.after.status == MemberStatus::Alive {
+                // A ping that is sent now might be embedded in the reply to the member's own connection.
+                self.timers.schedule(now, TimerEvent::CheckAddress(id));
+            }
         }
 
         if !refreshed.gone.is_empty() {
@@ -300,6 +336,9 @@ impl GossipComponents {
         }
 
         self.members.prune_non_members();
+        self.anti_entropy
+            .comparison()
+            .track_changes(&self.members, now);
     }
 
     /// Executes one action, and queues the actions that result from it ahead of all others.
@@ -321,7 +360,6 @@ impl GossipComponents {
                 self.detector
                     .suspect_declared(&member.peer, member.incarnation, &context, &mut out)
             }
-            Action::CheckAddress(member) => self.detector.check_address(member, &context, &mut out),
             Action::HandleOwnEntry(claim) => self.handle_own_entry(claim, &mut out, now),
             Action::HandleForeignGeneration(proof) => {
                 self.handle_foreign_generation(&proof, &mut out, now)
@@ -343,8 +381,13 @@ impl GossipComponents {
                     self.link.send(to, Kind::Goodbye, &payload);
                 }
             }
+            Action::HandOver(to) => self.hand_over(to),
             Action::Send(to, message) => {
-                let encoded = self.swim.encode(&to, &message);
+                let mut encoded = self.swim.encode(&to, &message);
+                // Only these pings compare the tables of two datacenters.
+                if self.members.remote_datacenter(&to.id).is_some() {
+                    self.append_digest(message.message, &mut encoded, now);
+                }
                 self.link.send_unsolicited(to.addr(), &encoded);
             }
             Action::Dial {
@@ -402,6 +445,30 @@ impl GossipComponents {
         }
 
         self.actions.push_front(out);
+    }
+
+    fn hand_over(&mut self, to: Peer) {
+        let nothing_wanted = Vec::new().into();
+        let request =
+            Request::SyncEntries(self.last_state().encode().checked(), nothing_wanted, None);
+
+        self.link.queue_request_for(
+            to.addr(),
+            DialPurpose::Handover,
+            DialContent::encode(&request),
+            Recipient::Identified(to.id),
+        );
+    }
+
+    /// Returns the record and the leave message of this node, which is leaving. It claims no quorum, so that nobody
+    /// takes it for the stronger side of a partition.
+    pub(super) fn last_state(&self) -> SharedState {
+        let me = self.swim.me();
+        SharedState {
+            records: Vec::from_iter(self.members.record(&me.id).cloned()),
+            left: vec![self.local_key.sign_leave(me)],
+            ..SharedState::empty(me)
+        }
     }
 
     /// Removes the departed members that `members::retention` no longer keeps.
@@ -522,7 +589,8 @@ impl GossipComponents {
             }
             DialContent::Digest => {
                 let buckets = buckets::encode_digests(&self.members).map(Into::into);
-                cbor::write(&Request::SyncDigest(self.members.digest(), buckets))
+                let failed = Some(self.members.failed_digest());
+                cbor::write(&Request::SyncDigest(self.members.digest(), buckets, failed))
             }
             DialContent::Payload(payload) => payload,
             // A retry already holds its encoded request, and keeps the default connect timeout.
@@ -729,7 +797,7 @@ impl GossipComponents {
             Rumour::Left(leave) => {
                 let known = self.members.peer(&leave.peer().id);
                 let has_returned = known.is_some_and(|known| known.is_later_than(leave.peer()));
-                has_room && !has_returned
+                has_room && !has_returned && !self.members.has_left(leave.peer())
             }
             // Only the side that has yet to rejoin needs this.
             Rumour::Healed { there, .. } => {
@@ -739,7 +807,7 @@ impl GossipComponents {
                 let known = self.members.active_state(&accusation.accused);
                 let is_refuted =
                     known.is_some_and(|known| known.incarnation > accusation.incarnation);
-                detector::has_room_for_accusation(backlog)
+                detector::has_room_for_accusation(backlog, self.detector.sweeps().began())
                     && !is_refuted
                     && !self.detector.is_redundant(accusation)
             }
@@ -894,10 +962,12 @@ impl GossipComponents {
             return Ok(());
         }
 
-        // An outage that no probe notices can swallow every copy of a rumour, such as that of a drain. A sync outlasts it,
-        // because TCP retransmits.
+        // An outage that no probe notices can swallow every copy of a rumour, such as that of a drain.
         if metadata.tags != before.tags {
-            self.actions.push_front([Action::SyncSoon]);
+            let sync = self
+                .anti_entropy
+                .sync_unless_compared(&gossip_context!(self, now));
+            self.actions.push_front(sync);
         }
 
         if before.founding.cluster_id.is_none() && metadata.founding.cluster_id.is_some() {

@@ -57,7 +57,7 @@ use super::{
         SuspicionSource, SwimMessage,
     },
     members::{MemberLiveness, MemberTable, MemberTransition},
-    output::DialError,
+    output::{DialError, Silence},
     read_only_context::GossipContext,
     swim::{
         foca_adapter::{Backlog, OutgoingMessage},
@@ -98,8 +98,11 @@ fn max_pending(context: &GossipContext<'_>) -> usize {
     }
 }
 
-pub(super) fn has_room_for_accusation(backlog: Backlog) -> bool {
-    backlog.items < MAX_QUEUED_ACCUSATIONS && backlog.updates < MAX_UPDATES_BESIDE_ACCUSATIONS
+/// During a sweep, the survivors confirm suspicions directly, and most gossip would go to dead members.
+pub(super) fn has_room_for_accusation(backlog: Backlog, sweep_began: Option<Instant>) -> bool {
+    sweep_began.is_none()
+        && backlog.items < MAX_QUEUED_ACCUSATIONS
+        && backlog.updates < MAX_UPDATES_BESIDE_ACCUSATIONS
 }
 
 /// The failure detector's state: open suspicions, and the probe history of each member.
@@ -123,8 +126,8 @@ pub(super) struct Detector {
     one_way: OneWayDetector,
     flapping: FlapDetector,
     health: LocalHealthScore,
-    /// The end of the last period in which this node heard from nobody.
-    silent_at: Option<Instant>,
+    /// The last period in which this node heard from nobody, once it has ended.
+    last_silence: Option<Silence>,
     /// Number of suspicions that this node has opened since startup.
     suspicions: u64,
 }
@@ -228,7 +231,7 @@ impl Detector {
             evidence,
         };
 
-        let has_room = has_room_for_accusation(context.swim.backlog());
+        let has_room = has_room_for_accusation(context.swim.backlog(), context.sweep_began);
         if has_room && !self.is_redundant(&accusation) {
             out.push(Action::Broadcast(Rumour::Accused(accusation)));
         }
@@ -881,19 +884,30 @@ impl Detector {
 
     /// Tells a member that has answered a probe of the confirmed suspicions that outlast the usual timeout, as those of
     /// flapping members do. It may have missed their rumours, and digests do not tell suspect from alive.
+    /// A member that has had outages of its own also gets those that this node has only heard of.
     pub(super) fn repeat_lasting_suspicions(
         &self,
         to: Peer,
         context: &GossipContext<'_>,
         out: &mut Vec<Action>,
     ) {
-        let updates: Vec<_> = self
-            .open_suspicions
-            .values()
-            .filter(|suspicion| context.now > suspicion.since + context.timing.suspicion)
-            .filter(|suspicion| self.confirmers(suspicion).len() >= CONFIRMATIONS)
-            .filter_map(|suspicion| context.members.active_state(&suspicion.accused))
-            .filter(|known| known.status == SwimStatus::Suspect)
+        let is_confirmed = |suspect: &Peer| {
+            let suspicion = self.open_suspicions.get(&suspect.id);
+            suspicion.is_some_and(|suspicion| {
+                context.now > suspicion.since + context.timing.suspicion
+                    && self.confirmers(suspicion).len() >= CONFIRMATIONS
+            })
+        };
+        let was_away = self.is_degraded(to.id, context.now);
+        if self.open_suspicions.is_empty() && !was_away {
+            return;
+        }
+
+        let updates: Vec<_> = context
+            .members
+            .suspects()
+            .filter(|peer| is_confirmed(peer) || (was_away && is_long_suspected(peer, context)))
+            .filter_map(|peer| context.members.active_state(&peer))
             .take(MAX_REPEATED_SUSPICIONS)
             .collect();
 
@@ -922,20 +936,23 @@ impl Detector {
         self.probes.record_sent(sent, members, now);
     }
 
-    /// Returns the last time at which this node had heard from none of the live members for a while.
-    pub(super) fn silent_at(&self, context: &GossipContext<'_>) -> Option<Instant> {
-        let silence = context.members.silence(context.now).unwrap_or_default();
-        let is_silent = silence >= context.timing.probe_period * SILENT_PERIODS;
+    /// Returns the latest period in which this node has heard from none of the live members.
+    pub(super) fn last_silence(&self, context: &GossipContext<'_>) -> Option<Silence> {
+        let began = context.members.last_contact()?;
+        let is_silent = context.now >= began + context.timing.probe_period * SILENT_PERIODS;
 
         if is_silent && context.others() > 0 {
-            return Some(context.now);
+            return Some(Silence { began, ended: None });
         }
-        self.silent_at
+        self.last_silence
     }
 
     /// Notes the end of a silence, if there was one. Call it before a message is recorded as a contact.
     pub(super) fn end_silence(&mut self, context: &GossipContext<'_>) {
-        self.silent_at = self.silent_at(context);
+        self.last_silence = self.last_silence(context).map(|silence| Silence {
+            ended: silence.ended.or(Some(context.now)),
+            ..silence
+        });
     }
 
     /// Records a received SWIM message, which may acknowledge the regular probe or an extra one. Returns the round-trip
@@ -1083,17 +1100,20 @@ impl Detector {
         self.one_way.is_unreachable(id)
     }
 
-    /// Probes a flapping member that has just refuted a suspicion, if it has never answered this node. Its advertised
+    /// Probes a member that is alive but keeps missing probes, unless it has ever answered this node. Its advertised
     /// address may be wrong, which the regular probes would take minutes to show in a large cluster.
     pub(super) fn check_address(
         &mut self,
-        member: Peer,
+        id: &NodeId,
         context: &GossipContext<'_>,
         out: &mut Vec<Action>,
     ) {
-        let has_answered = self.probes.path_stats(&member.id).reach.is_some();
-        let is_decided = has_answered || self.one_way.is_unreachable(&member.id);
-        if is_decided || self.pending() >= max_pending(context) {
+        let Some(member) = context.members.peer(id) else {
+            return;
+        };
+        let path = self.probes.path_stats(id);
+        let has_answered = path.reach.is_some() || path.rtt.is_some();
+        if has_answered || self.pending() >= max_pending(context) {
             return;
         }
 
@@ -1141,7 +1161,9 @@ impl Detector {
             Some(ProbeFailure::Wider { outage }) => {
                 self.sweeps.record_failed_probe(outage, context.now);
             }
-            Some(ProbeFailure::Address(target)) => self.one_way.handle_miss(target, context),
+            Some(ProbeFailure::Address(target)) => {
+                self.one_way.handle_failed_check(target, context)
+            }
             None => {}
         }
     }
@@ -1229,8 +1251,7 @@ impl Detector {
             self.sweeps.record_refutation();
         }
 
-        // A restart may have corrected the address, or published the port.
-        if change.before.peer.epoch() != change.after.peer.epoch() {
+        if change.before.peer.addr() != change.after.peer.addr() {
             self.one_way.forget(&change.after.peer.id);
         }
 

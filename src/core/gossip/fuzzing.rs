@@ -503,7 +503,11 @@ impl GossipUnderTest {
     fn request(&self, u: &mut Unstructured<'_>) -> Result<Vec<u8>> {
         Ok(match u.int_in_range(0..=6)? {
             0 => cbor::write(&Request::Exchange(state(u)?.encode())),
-            1 => cbor::write(&Request::SyncDigest(u.arbitrary()?, Some(raw(u)?.into()))),
+            1 => cbor::write(&Request::SyncDigest(
+                u.arbitrary()?,
+                Some(raw(u)?.into()),
+                u.arbitrary()?,
+            )),
             2 => {
                 let from = peer(u)?.id;
                 let message = raw(u)?;
@@ -538,7 +542,12 @@ impl GossipUnderTest {
                 cbor::write(&Reply::Swim(EmbeddedDatagrams(answers)))
             }
             5 => raw(u)?,
-            6 => cbor::write(&Reply::Differ(raw(u)?.into(), None, u.arbitrary()?)),
+            6 => cbor::write(&Reply::Differ(
+                raw(u)?.into(),
+                None,
+                u.arbitrary()?,
+                Some(raw(u)?.into()),
+            )),
             7 => {
                 let challenge = challenge(u)?;
                 let identity = peer(u)?;
@@ -639,7 +648,7 @@ impl GossipUnderTest {
             .record(addr(200), stamp, own_metadata())
             .expect("the metadata is within the size limit");
         let new_peer = record.life().peer();
-        let request = cbor::write(&Request::SyncDigest(0, None));
+        let request = cbor::write(&Request::SyncDigest(0, None, None));
         let request = wire::seal(&cluster(), Kind::Request, &request);
         let reply = self
             .gossip

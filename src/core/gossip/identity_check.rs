@@ -271,7 +271,7 @@ mod tests {
         // A sync sends a digest, and then an identity query because the reply names no sender.
         local.run_actions([Action::sync(to)], now);
         let no_sender_id = None;
-        let reply_to_digest = Reply::Differ(Vec::new().into(), no_sender_id, None);
+        let reply_to_digest = Reply::Differ(Vec::new().into(), no_sender_id, None, None);
         let reply_to_identity_query = Reply::State(unknown.parts.shared_state().encode());
 
         for reply in [reply_to_digest, reply_to_identity_query] {

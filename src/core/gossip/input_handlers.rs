@@ -43,6 +43,7 @@ use super::{
         buckets::Buckets,
         difference::SyncDifference,
         healing_pacer::HealingCause,
+        probe_digest::ProbeDigest,
         relay::{MAX_RELAYED_PER_MERGE, MAX_UNRELAYED_SIZE, is_learning_cluster},
         rumours::{Evidence, Rumour},
     },
@@ -241,21 +242,28 @@ impl Gossip {
             );
         }
 
-        // A rumour is gossiped for about half a second, so a node that was away for long enough to be suspected may have
-        // missed some. The bearer of the suspicion was on the other side.
-        let has_refuted = self.parts.swim.incarnation() > incarnation;
-        if has_refuted {
-            // A sync that was dialled during the outage blocks another with the same peer, and may yet time out.
-            let is_blocked = self
-                .parts
-                .link
-                .is_pending(sender.addr(), DialPurpose::SyncDigest);
-            let sync = if is_blocked {
-                Action::SyncSoon
-            } else {
-                Action::sync(sender.addr())
-            };
-            self.run_actions([sync], now);
+        if let Some(digest) = packet.items().find_map(ProbeDigest::decode) {
+            self.compare_digest(digest, sender, now);
+        }
+
+        // A node that was away for long enough to be suspected may have missed some rumours.
+        if self.parts.swim.incarnation() > incarnation {
+            let context = gossip_context!(self.parts, now);
+            let sync = self.parts.anti_entropy.sync_unless_compared(&context);
+            self.run_actions(sync, now);
+        }
+    }
+
+    /// Syncs with the sender of a ping if its digest shows that one of the two has missed a change.
+    fn compare_digest(&mut self, digest: ProbeDigest, sender: Peer, now: Instant) {
+        let to = sender.addr();
+        let link = &self.parts.link;
+        let can_sync = link.syncs() < MAX_SYNCS && !link.is_pending(to, DialPurpose::SyncDigest);
+
+        let context = gossip_context!(self.parts, now);
+        let comparison = self.parts.anti_entropy.comparison();
+        if comparison.compare(digest, can_sync, &context) {
+            self.run_actions([Action::sync(to)], now);
         }
     }
 
@@ -282,9 +290,7 @@ impl Gossip {
     /// must then run `dispatch`.
     fn apply_packet(&mut self, packet: &SwimPacket<'_>, transport: Transport, now: Instant) {
         let sender = packet.header.src;
-        let context = gossip_context!(self.parts, now);
-        self.parts.detector.end_silence(&context);
-        self.parts.members.record_contact(sender, now);
+        self.parts.record_contact(sender, now);
 
         let mut out = Vec::new();
         let context = gossip_context!(self.parts, now);
@@ -394,8 +400,12 @@ impl Gossip {
 
         // A node that has stopped gossiping still answers challenges, so that its duplicate learns that it has stopped.
         let is_challenge = matches!(request, Some(Request::Challenge(_)));
+        let is_fetch = matches!(request, Some(Request::SyncEntries(..)));
         let reply = if is_challenge || self.parts.phase == GossipPhase::Running {
             self.answer_request(from, request, origin, now)
+        } else if self.parts.phase == GossipPhase::Leaving && is_fetch {
+            // The peer fetches the last record, which this node has announced.
+            Some(Reply::State(self.parts.last_state().encode()))
         } else {
             Some(Reply::Declined)
         };
@@ -420,13 +430,13 @@ impl Gossip {
 
         match request {
             // The reply is `Same` if the digests match, and otherwise lists the hashes of this node's entries.
-            Request::SyncDigest(digest, buckets) => {
+            Request::SyncDigest(digest, buckets, failed) => {
                 let context = gossip_context!(self.parts, now);
                 let buckets = buckets.map(Vec::from).unwrap_or_default();
                 let reply = self
                     .parts
                     .anti_entropy
-                    .answer_digest(from, digest, &buckets, &context);
+                    .answer_digest(from, digest, &buckets, failed, &context);
                 if matches!(reply, Reply::Differ(..)) {
                     self.parts.link.expect_follow_up();
                 }
@@ -599,7 +609,7 @@ impl Gossip {
     /// Handles the second step of an anti-entropy sync: merges the member entries that the peer has sent, and returns
     /// those that it asked for.
     ///
-    /// If this node has the peer marked as failed or departed, it merges nothing and returns its member list instead. A
+    /// If this node has the peer marked as failed, it merges nothing and returns its member list instead. A
     /// network partition has then just healed, and the peer needs the whole list to decide which side must rejoin.
     fn exchange_entries(
         &mut self,
@@ -608,7 +618,9 @@ impl Gossip {
         statuses: &[EntryHash],
         now: Instant,
     ) -> SharedState {
-        if self.parts.members.liveness(&offered.sender).is_down() {
+        let has_left =
+            offered.has_leave_of(&offered.sender) || self.parts.members.has_left(&offered.sender);
+        if self.parts.members.liveness(&offered.sender).is_down() && !has_left {
             return self.parts.shared_state().list_for(offered.sender.id);
         }
 
@@ -729,10 +741,18 @@ impl Gossip {
                     .detector
                     .end_tcp_probe(purpose, failure, &context, &mut out);
             }
-            // Gossip does not track the outcome of the first four, and the last two have been handled above.
+            DialPurpose::SyncEntries | DialPurpose::SyncDigest => {
+                if outcome.is_err() {
+                    self.parts.anti_entropy.comparison().handle_failed_sync();
+                }
+            }
+            // A peer that refuses or declines is stopping too, so waiting would only delay a shutdown of all.
+            DialPurpose::Handover => {
+                let is_silent = matches!(ended.failure, Some(DialError::Unreached(_)));
+                self.parts.has_handed_over |= was_dialled && !is_silent;
+            }
+            // Gossip does not track the outcome of the first two, and the last two have been handled above.
             DialPurpose::Exchange
-            | DialPurpose::SyncEntries
-            | DialPurpose::SyncDigest
             | DialPurpose::Bootstrap
             | DialPurpose::DuplicateCheck
             | DialPurpose::Keys(..) => {}
@@ -806,19 +826,20 @@ impl Gossip {
             }
             // The digests differ, so the sync goes on with an exchange of the differing entries. Releases up to 0.4.0
             // do not name the `sender`.
-            Reply::Differ(their_hashes, sender, buckets) => {
+            Reply::Differ(their_hashes, sender, buckets, their_failed) => {
                 if let Some(id) = sender {
                     self.require_introduction(to, id, now)?;
                 }
 
                 let their_hashes = tcp_messages::get_hashes(&their_hashes);
                 let me = self.parts.swim.me().id;
-                let difference = SyncDifference::find(
-                    &their_hashes,
-                    Buckets::decode(buckets),
-                    &self.parts.members,
-                    me,
-                );
+                let buckets = Buckets::decode(buckets);
+                let members = &self.parts.members;
+                let mut difference = SyncDifference::find(&their_hashes, buckets, members, me);
+                if let Some(failed) = their_failed {
+                    let failed = tcp_messages::get_hashes(&failed);
+                    difference.add_missed_leaves(&failed, &their_hashes, buckets, members);
+                }
                 self.resolve_difference(dial, sender, difference, now);
                 Ok(())
             }
@@ -1122,7 +1143,9 @@ impl Gossip {
 
         match event {
             TimerEvent::Swim(timer) => self.run_swim_timer(timer, &mut out, now),
-            TimerEvent::LeaveRound(round) => leave::run_round(round, &context, rng, &mut out),
+            TimerEvent::LeaveRound(round) => {
+                leave::run_round(round, parts.has_handed_over, &context, rng, &mut out);
+            }
             TimerEvent::DuplicateCheck => self.check_duplicate(now),
             TimerEvent::FailDroppedDials => {
                 while let Some(exchange) = self.parts.link.dials().poll_dropped() {
@@ -1137,10 +1160,6 @@ impl Gossip {
                 .anti_entropy
                 .relay()
                 .run_round(&context, rng, &mut out),
-            TimerEvent::CheckRelay => parts
-                .anti_entropy
-                .relay()
-                .check_series(&context, rng, &mut out),
             TimerEvent::RelayFirstRecord(id) => {
                 if is_learning_cluster(&id, &context) {
                     let is_new_member = true;
@@ -1184,6 +1203,7 @@ impl Gossip {
                 target,
                 number,
             } => parts.detector.send_nack(asker, target, number, &mut out),
+            TimerEvent::CheckAddress(id) => parts.detector.check_address(&id, &context, &mut out),
             TimerEvent::RefreshDegraded(id) => {
                 let is_degraded = parts.detector.is_degraded(id, now);
                 parts.members.set_degraded(id, is_degraded);
@@ -1265,6 +1285,7 @@ impl Gossip {
                 if let Some(id) = one_way_target {
                     let is_degraded = parts.detector.is_degraded(id, now);
                     parts.members.set_degraded(id, is_degraded);
+                    out.push(Action::ScheduleAt(now, TimerEvent::CheckAddress(id)));
                 }
             }
             // This is the gossip timer or an outdated probe timer.
@@ -1275,7 +1296,7 @@ impl Gossip {
     }
 
     /// Reconciles the member table with the SWIM engine, schedules the next anti-entropy sync, and starts one with a
-    /// random member.
+    /// random member if that is needed.
     fn start_sync(&mut self, now: Instant) {
         let parts = &mut *self.parts;
 
@@ -1283,16 +1304,18 @@ impl Gossip {
         let refreshed = parts.members.audit(&parts.swim, own_status, now);
         parts.propagate_changes(&refreshed, now);
 
+        let is_skipped = parts.anti_entropy.try_skip(&gossip_context!(parts, now));
         let next_sync = parts.anti_entropy.next(&parts.timing);
         parts.schedule_sync(next_sync, now);
 
         let context = gossip_context!(parts, now);
-        if let Some(to) = context.random_peer(parts.timers.rng()) {
+        if !is_skipped && let Some(to) = context.random_peer(parts.timers.rng()) {
             parts.actions.push_front([Action::sync(to)]);
         }
     }
 
-    /// Leaves the cluster gracefully: sends a leave message directly to members, then gossips it for a few rounds.
+    /// Leaves the cluster gracefully: sends a leave message directly to members, hands it to a few together with the last
+    /// record, and gossips it for a few rounds.
     /// `Event::Left` signals completion. From this call on, incoming messages no longer change the state.
     pub fn leave(&mut self, now: Instant) {
         // A node that is already leaving, or has stopped as a duplicate, reports completion at once.
@@ -1319,6 +1342,7 @@ impl Gossip {
         let mut out = Vec::new();
         let context = gossip_context!(self.parts, now);
         leave::send_directly(&context, self.parts.timers.rng(), &mut out);
+        leave::hand_over(&context, self.parts.timers.rng(), &mut out);
         out.extend([Action::Leave, leave::schedule_next_round(0, &context)]);
         self.run_actions(out, now);
         self.parts.finish_input(now);

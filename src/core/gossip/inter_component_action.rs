@@ -36,8 +36,8 @@ pub(super) enum Action {
     MergeMembers(Vec<MemberState>, Dissemination),
     /// Suspects or probes a member because another node's member list shows it as failed, or as suspect at a rejoin.
     SuspectDeclared(MemberState),
-    /// Tests whether a flapping member can be reached at its advertised address.
-    CheckAddress(Peer),
+    /// Sends this node's last record and its leave message to a member over TCP.
+    HandOver(Peer),
     /// Handles the entry that another node's member list has for this node, and refutes it if it wrongly shows this
     /// node as suspect or failed.
     HandleOwnEntry(MemberState),
@@ -197,6 +197,8 @@ pub(super) enum DialPurpose {
     SyncDigest,
     /// An exchange of the entries in which two nodes' states differ.
     SyncEntries,
+    /// The last record and the leave message of this node.
+    Handover,
     /// A bootstrap protocol message.
     Bootstrap,
     /// A keyring request to the given member.

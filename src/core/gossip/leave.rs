@@ -1,4 +1,6 @@
 //! Graceful leave: the leave message is sent directly to members, then gossiped for a few rounds.
+//!
+//! The last record may hold a drain, and be too large to gossip. A few members get both over TCP, and pass them on.
 
 use std::net::SocketAddr;
 
@@ -23,6 +25,12 @@ const LEAVE_ROUNDS: u8 = 5;
 const RESEND_ROUND: u8 = 2;
 /// Maximum number of members that are sent the leave message directly. The rest learn it through gossip.
 const MAX_DIRECT_RECIPIENTS: usize = 128;
+/// Number of members that get the last record over TCP, in case some are down or leaving too.
+const HANDOVER_RECIPIENTS: usize = 3;
+/// Number of rounds between two attempts at that, while nobody has answered.
+const HANDOVER_INTERVAL: u8 = 3;
+/// The round at which a node gives up on that. It stays within the time that a stopping agent has.
+const LAST_ROUND: u8 = 11;
 
 /// Sends the leave message directly to up to `MAX_DIRECT_RECIPIENTS` randomly chosen members.
 pub(super) fn send_directly(context: &GossipContext<'_>, rng: &mut StdRng, out: &mut Vec<Action>) {
@@ -34,14 +42,31 @@ pub(super) fn send_directly(context: &GossipContext<'_>, rng: &mut StdRng, out: 
     out.push(Action::SendLeave(recipients));
 }
 
+/// Sends the last record and the leave message to a few members over TCP.
+pub(super) fn hand_over(context: &GossipContext<'_>, rng: &mut StdRng, out: &mut Vec<Action>) {
+    let members = context.swim.members().copied();
+    out.extend(
+        members
+            .sample(rng, HANDOVER_RECIPIENTS)
+            .into_iter()
+            .map(Action::HandOver),
+    );
+}
+
 /// Gossips the leave message for one more round, or emits `Event::Left` if all rounds are done or no members remain.
 pub(super) fn run_round(
     round: u8,
+    has_handed_over: bool,
     context: &GossipContext<'_>,
     rng: &mut StdRng,
     out: &mut Vec<Action>,
 ) {
-    if round >= LEAVE_ROUNDS || context.others() == 0 {
+    let last_round = if has_handed_over {
+        LEAVE_ROUNDS
+    } else {
+        LAST_ROUND
+    };
+    if round >= last_round || context.others() == 0 {
         out.push(Action::Emit(Event::Left));
         return;
     }
@@ -49,7 +74,12 @@ pub(super) fn run_round(
     if round == RESEND_ROUND {
         send_directly(context, rng, out);
     }
-    out.push(Action::Gossip);
+    if !has_handed_over && round % HANDOVER_INTERVAL == HANDOVER_INTERVAL - 1 {
+        hand_over(context, rng, out);
+    }
+    if round < LEAVE_ROUNDS {
+        out.push(Action::Gossip);
+    }
     out.push(schedule_next_round(round, context));
 }
 

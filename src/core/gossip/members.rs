@@ -829,6 +829,24 @@ impl MemberTable {
         self.entries.iter().map(|(id, entry)| (*id, entry.hash))
     }
 
+    /// Returns the hash of each member's entry, after its status.
+    pub(super) fn hashes_by_status(&self) -> impl Iterator<Item = (MemberStatus, EntryHash)> {
+        self.entries
+            .iter()
+            .map(|(_, entry)| (entry.status, entry.hash))
+    }
+
+    /// Returns the hashes of the failed members. An entry's hash stays the same when its leave message arrives.
+    pub(super) fn failed_hashes(&self) -> impl Iterator<Item = EntryHash> {
+        self.hashes_by_status()
+            .filter(|(status, _)| *status == MemberStatus::Failed)
+            .map(|(_, hash)| hash)
+    }
+
+    pub(super) fn failed_digest(&self) -> EntryHash {
+        self.failed_hashes().fold(0, |digest, hash| digest ^ hash)
+    }
+
     /// Returns the member table's version number, which increases with each change that API clients can see.
     pub(super) fn index(&self) -> u64 {
         self.entries.index()

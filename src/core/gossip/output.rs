@@ -1,6 +1,9 @@
 //! Outputs of the gossip state machine: datagrams to send, connections to open, and events for the caller.
 
-use std::{net::SocketAddr, time::Duration};
+use std::{
+    net::SocketAddr,
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
 
@@ -100,4 +103,13 @@ impl std::fmt::Debug for Transmit {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} bytes to {}", self.payload.len(), self.to)
     }
+}
+
+/// A period of at least three probe periods in which this node has heard from none of the live members.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Silence {
+    pub began: Instant,
+    /// `None` while it lasts.
+    pub ended: Option<Instant>,
 }

@@ -12,5 +12,6 @@ pub(crate) mod healing_pacer;
 mod lasting_differences;
 pub(crate) mod merge;
 pub(crate) mod partition_recovery;
+pub(crate) mod probe_digest;
 pub(crate) mod relay;
 pub(crate) mod rumours;

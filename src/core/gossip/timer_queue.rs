@@ -53,10 +53,10 @@ pub(super) enum TimerEvent {
     },
     /// Starts the next probes of a sweep.
     Sweep,
+    /// Tests whether a member that misses probes can be reached at its advertised address.
+    CheckAddress(NodeId),
     /// Relays the waiting records.
     Relay,
-    /// Compares digests once a series of relayed records has ended.
-    CheckRelay,
     /// Relays the record of a server that has joined, unless it has been replaced meanwhile.
     RelayFirstRecord(NodeId),
     /// Announces this node's record, if a change to it is waiting.
@@ -116,9 +116,9 @@ impl TimerEvent {
             | Self::ConfirmTimeout(_)
             | Self::ExtraProbe { .. }
             | Self::Sweep
+            | Self::CheckAddress(_)
             | Self::Relay
             | Self::RelayFirstRecord(_)
-            | Self::CheckRelay
             | Self::Announce
             | Self::Nack { .. }
             | Self::RefreshDegraded(_)

@@ -11,7 +11,7 @@ use super::{
     check_results,
     own_check::CHECK_INTERVAL,
     probe::{Probe, ProbeId, ProbeKind, ProbeOutcome},
-    probe_series::{EndpointProbes, Finding, ProbeSeries},
+    probe_series::{EndpointProbes, Finding, ProbeSeries, VacancyExcuse},
 };
 use crate::{
     membership::Member,
@@ -46,6 +46,7 @@ pub(super) struct Absence {
     pub(super) is_behind_proxy: bool,
     /// The endpoints that were usable when the agent was last heard.
     endpoints: BTreeMap<EndpointName, EndpointProbes>,
+    pub(super) started_at: Instant,
     first_probe_at: Option<Instant>,
     has_responded: bool,
     /// True if the last probe of the gossip port has had no response.
@@ -95,6 +96,7 @@ impl Absence {
             proxy_test: ProbeSeries::new(closed_port, ProbeKind::Port, now),
             is_behind_proxy: false,
             endpoints,
+            started_at: now,
             first_probe_at: None,
             has_responded: false,
             is_agent_silent: false,
@@ -102,8 +104,8 @@ impl Absence {
     }
 
     pub(super) fn agent(&self) -> AgentState {
-        // A proxy closes or holds a connection whether or not the host exists.
-        if self.is_behind_proxy && self.agent != AgentState::Stopped {
+        // A proxy also holds a connection to a host that does not exist.
+        if self.is_behind_proxy && self.agent == AgentState::Frozen {
             return AgentState::Unknown;
         }
         self.agent
@@ -189,19 +191,25 @@ impl Absence {
         is_news || is_first_response
     }
 
-    /// Returns true if no further probe can show that the same services work.
-    pub(super) fn is_hopeless(&self) -> bool {
+    /// Returns true if a probe of an endpoint has succeeded during this absence.
+    pub(super) fn has_working_service(&self) -> bool {
+        self.endpoints.values().any(|probes| probes.has_worked)
+    }
+
+    /// Returns true if no further probe can show that the same services work. An agent that `is_cut_off` still waits for a
+    /// silent host, because a refusal would show that its own network works.
+    pub(super) fn is_hopeless(&self, is_cut_off: bool) -> bool {
         let has_no_service = self
             .endpoints
             .values()
             .all(|probes| probes.series.has_ended());
-        has_no_service && (self.agent == AgentState::Stopped || self.is_agent_silent)
+        let has_vanished = self.is_agent_silent && !is_cut_off;
+        has_no_service && (self.agent == AgentState::Stopped || has_vanished)
     }
 
-    /// `cut_off_at` is the last time at which this agent was cut off.
-    pub(super) fn give_up_vacated_endpoints(&mut self, cut_off_at: Option<Instant>) {
+    pub(super) fn give_up_vacated_endpoints(&mut self, excuse: VacancyExcuse) {
         for probes in self.endpoints.values_mut() {
-            probes.give_up_if_vacated(cut_off_at);
+            probes.give_up_if_vacated(excuse);
         }
     }
 

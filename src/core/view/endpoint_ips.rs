@@ -10,7 +10,7 @@ use crate::{
     node::{EndpointName, Endpoints},
 };
 
-/// The address by endpoint, or `None` if its name has never been resolved.
+/// The address by endpoint, or `None` if its name cannot be resolved.
 pub type EndpointIps = BTreeMap<EndpointName, Option<IpAddr>>;
 
 /// The address that was chosen for each host name.
@@ -25,7 +25,7 @@ pub fn host_name(endpoint: &str) -> Option<&str> {
     (!is_address && !is_own_host).then_some(host)
 }
 
-/// Chooses among the addresses that a name has now. A failed lookup or a new order changes nothing.
+/// Chooses among the addresses that a name has now. A new order changes nothing.
 pub fn choose(found: &[IpAddr], previous: Option<IpAddr>, own: IpAddr) -> Option<IpAddr> {
     // Many systems resolve their own name to a loopback address.
     let is_own_host = |ip: &IpAddr| *ip == own || ip.is_loopback() || ip.is_unspecified();
@@ -34,7 +34,7 @@ pub fn choose(found: &[IpAddr], previous: Option<IpAddr>, own: IpAddr) -> Option
     }
 
     let rank = |ip: &IpAddr| (Some(*ip) != previous, ip.is_ipv4() != own.is_ipv4(), *ip);
-    found.iter().copied().min_by_key(rank).or(previous)
+    found.iter().copied().min_by_key(rank)
 }
 
 /// Returns the value of [`ReservedTag::EndpointIps`], such as `db=,web=172.17.0.3`.
@@ -107,8 +107,7 @@ mod tests {
             ("fd00::2 10.0.0.2", None, Some("10.0.0.2")),
             ("10.0.0.0 10.0.0.1", None, Some(OWN)),
             ("127.0.1.1", None, Some(OWN)),
-            ("", Some("10.0.0.3"), Some("10.0.0.3")),
-            ("", None, None),
+            ("", Some("10.0.0.3"), None),
         ] {
             let addresses = Vec::from_iter(found.split_whitespace().map(ip));
 

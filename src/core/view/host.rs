@@ -10,10 +10,11 @@ use super::{
     absence::{Absence, AgentState},
     check_results,
     inputs::ViewInputs,
-    probe_series::Finding,
+    probe_series::{Finding, VacancyExcuse},
     usable::{Completeness, UsableMember, UsableServer},
 };
 use crate::{
+    gossip::Silence,
     membership::{Member, MemberStatus},
     mode::shows_server,
     node::{Endpoints, Role},
@@ -35,21 +36,9 @@ pub(super) struct Situation {
     pub(super) is_alone: bool,
     /// The last time at which this agent heard from nobody, so that gossip's `alive` meant nothing.
     pub(super) deaf_at: Option<Instant>,
-    /// The same for a silence that was too short to matter to gossip, but long enough to make a probe fail.
-    pub(super) silent_at: Option<Instant>,
     pub(super) probes_services: bool,
     pub(super) min_probe_interval: Duration,
     pub(super) now: Instant,
-}
-
-impl Situation {
-    /// Returns the last time at which a failed probe may have been this agent's own fault.
-    fn cut_off_at(&self) -> Option<Instant> {
-        if self.is_cut_off {
-            return Some(self.now);
-        }
-        self.silent_at
-    }
 }
 
 #[derive(Debug)]
@@ -157,6 +146,13 @@ impl Host {
             self.hold_renewed_at = Some(now);
         }
 
+        if inputs
+            .last_silence
+            .is_some_and(|silence| self.was_first_probed_in(silence))
+        {
+            self.absence = None;
+        }
+
         let may_stay = self.is_familiar && !self.is_replaced && self.is_within_hold(now);
         let is_wanted = situation.probes_services || shows_server(&self.member);
         if self.absence.is_none() && may_stay && is_wanted {
@@ -173,8 +169,15 @@ impl Host {
         let Some(absence) = &mut self.absence else {
             return;
         };
-        absence.give_up_vacated_endpoints(situation.cut_off_at());
-        if may_stay && !absence.is_hopeless() {
+        let excuse = VacancyExcuse {
+            cut_off_at: situation
+                .is_cut_off
+                .then_some(now)
+                .or(inputs.silent_at(now)),
+            may_be_own_blip: may_be_own_fault,
+        };
+        absence.give_up_vacated_endpoints(excuse);
+        if may_stay && !absence.is_hopeless(situation.is_cut_off) {
             return;
         }
 
@@ -262,6 +265,15 @@ impl Host {
     pub(super) fn has_pending_probe(&self, now: Instant) -> bool {
         self.findings(now)
             .any(|finding| finding == Finding::Pending)
+    }
+
+    /// Returns true if the probes began during a short outage of this agent that has ended, so that they prove nothing.
+    fn was_first_probed_in(&self, silence: Silence) -> bool {
+        let Some((absence, ended)) = self.absence.as_ref().zip(silence.ended) else {
+            return false;
+        };
+        let is_within_silence = (silence.began..ended).contains(&absence.started_at);
+        is_within_silence && !absence.has_working_service() && self.is_in_grace(ended)
     }
 
     fn is_within_hold(&self, now: Instant) -> bool {

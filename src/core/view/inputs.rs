@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, fmt, sync::Arc, time::Instant};
 
 use crate::{
     discovery::ProviderSeeds,
-    gossip::Peer,
+    gossip::{Peer, Silence},
     membership::{Member, Membership},
     node::NodeId,
 };
@@ -16,8 +16,7 @@ pub struct ViewInputs<'a> {
     pub has_joined: bool,
     /// True if gossip may be outdated, as after a pause or without any message.
     pub is_stale: bool,
-    /// The last time at which this agent heard from nobody, even for only a second.
-    pub silent_at: Option<Instant>,
+    pub last_silence: Option<Silence>,
     /// Tells whether a member's agent runs, but cannot be reached at the address that it advertises.
     pub is_unreachable: &'a dyn Fn(&Member) -> bool,
     /// Tells whether a member has shown that it receives what is sent to the address that it advertises.
@@ -30,6 +29,12 @@ pub struct ViewInputs<'a> {
 }
 
 impl ViewInputs<'_> {
+    /// Returns the last time at which this agent heard from nobody, even for only a second.
+    pub(super) fn silent_at(&self, now: Instant) -> Option<Instant> {
+        self.last_silence
+            .map(|silence| silence.ended.unwrap_or(now))
+    }
+
     /// Returns the other members that are alive or suspect.
     pub(super) fn others(&self) -> impl Iterator<Item = &Member> {
         self.membership

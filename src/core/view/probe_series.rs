@@ -18,6 +18,7 @@ const INTERVAL_STEP: Duration = Duration::from_millis(200);
 const UNCHECKED_INTERVAL: Duration = Duration::from_secs(5);
 /// The most connections without a request that a server may see during one absence. MySQL blocks a host after 100.
 const MAX_SEEN_CONNECTIONS: u32 = 20;
+const LONGEST_BLIP: Duration = Duration::from_secs(5);
 
 /// The probes of one port. At most one is in flight.
 #[derive(Debug)]
@@ -97,6 +98,15 @@ pub(super) enum Finding {
     Down,
 }
 
+/// The reasons for which a probe that has found nobody at a port may prove nothing.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct VacancyExcuse {
+    /// The last time at which this agent was cut off. It would then not hear of the member's return either.
+    pub(super) cut_off_at: Option<Instant>,
+    /// True if this agent has no live peer, whose silence would reveal a blip of its own network.
+    pub(super) may_be_own_blip: bool,
+}
+
 #[derive(Debug)]
 pub(super) struct EndpointProbes {
     pub(super) series: ProbeSeries,
@@ -105,9 +115,11 @@ pub(super) struct EndpointProbes {
     max_interval: Duration,
     is_at_own_address: bool,
     /// True if a probe has succeeded during this absence. A later one proves nothing without that.
-    has_worked: bool,
+    pub(super) has_worked: bool,
     /// The start of a probe that has found nobody at the port, so that another server may listen there next.
     vacant_at: Option<Instant>,
+    /// The start of the first of the latest probes that have had no response at all.
+    silent_since: Option<Instant>,
     /// True if the member's own check has just passed, and this agent's never has. The page may be only for its own host.
     may_hide_page: bool,
     seen_connections: u32,
@@ -154,6 +166,7 @@ impl EndpointProbes {
             is_at_own_address: named.is_some_and(|ip| ip == agent.ip() || ip.is_unspecified()),
             has_worked: false,
             vacant_at: None,
+            silent_since: None,
             may_hide_page: was_listed,
             seen_connections: 0,
         })
@@ -176,6 +189,12 @@ impl EndpointProbes {
             self.vacant_at = self.vacant_at.or(self.series.running_since());
         }
 
+        self.silent_since = if outcome == ProbeOutcome::Unreachable {
+            self.silent_since.or(self.series.running_since())
+        } else {
+            None
+        };
+
         if matches!(outcome, ProbeOutcome::Status(200..=399)) {
             self.may_hide_page = false;
         }
@@ -185,12 +204,18 @@ impl EndpointProbes {
         self.schedule_next();
     }
 
-    /// Ends the probes of a port that was vacant, unless this agent has been cut off since. It would then not hear of
-    /// the member's return, and the fault may have been its own.
-    pub(super) fn give_up_if_vacated(&mut self, cut_off_at: Option<Instant>) {
-        if let Some(vacant_at) = self.vacant_at.take()
-            && cut_off_at.is_none_or(|at| at < vacant_at)
-        {
+    /// Ends the probes of a port that was vacant, unless the fault may have been this agent's.
+    pub(super) fn give_up_if_vacated(&mut self, excuse: VacancyExcuse) {
+        let Some(vacant_at) = self.vacant_at.take() else {
+            return;
+        };
+
+        let was_cut_off = excuse.cut_off_at.is_some_and(|at| at >= vacant_at);
+        let is_blip = self
+            .silent_since
+            .is_some_and(|since| vacant_at < since + LONGEST_BLIP);
+        let is_excused = was_cut_off || (is_blip && excuse.may_be_own_blip);
+        if !is_excused {
             self.give_up();
         }
     }

@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     discovery::{Listing, PollResult, ProviderSeeds, ProviderTraits},
-    gossip::Peer,
+    gossip::{Peer, Silence},
     membership::{
         Member,
         MemberStatus::{self, Alive, Failed, Left, Suspect},
@@ -501,7 +501,10 @@ fn failed_probe_is_excused_by_a_silence_only_if_that_was_not_over_before() {
         let mut agent = TestAgent::with_live_peers([2, 3]);
         agent.set_peer_status(3, Failed);
 
-        agent.silent_at = Some(agent.now + Duration::from_secs(silence_after_seconds));
+        agent.last_silence = Some(Silence {
+            began: agent.now,
+            ended: Some(agent.now + Duration::from_secs(silence_after_seconds)),
+        });
         agent.service_probe_result = Unreachable;
         agent.advance_seconds(1);
         agent.service_probe_result = OPEN;
@@ -509,6 +512,66 @@ fn failed_probe_is_excused_by_a_silence_only_if_that_was_not_over_before() {
 
         assert_eq!(agent.tracker.is_listed(id(3)), returns);
     }
+}
+
+/// The member's agent crashes meanwhile, so only a probe can bring its service back.
+#[test]
+fn probes_start_again_after_a_short_outage_of_this_agent() {
+    for (outage_seconds, returns) in [(4, true), (5, false)] {
+        let mut agent = TestAgent::with_live_peers([2, 3]);
+        let began = agent.now;
+        agent.service_probe_result = Unreachable;
+        agent.set_peer_status(3, Suspect);
+        agent.advance_seconds(outage_seconds);
+
+        let ended = Some(agent.now);
+        agent.last_silence = Some(Silence { began, ended });
+        agent.service_probe_result = OPEN;
+        agent.set_peer_status(3, Failed);
+
+        assert_eq!(agent.tracker.is_listed(id(3)), returns);
+    }
+}
+
+/// No other agent's silence can show the survivor that its own network was down.
+#[test]
+fn survivor_of_a_pair_excuses_a_blip_but_no_refusal() {
+    for (failure, seconds, returns) in [
+        (Unreachable, 5, true),
+        (Unreachable, 8, false),
+        (Refused, 1, false),
+    ] {
+        let mut agent = TestAgent::with_live_peers([2]);
+        agent.gossip_probe_result = Refused;
+        agent.set_peer_status(2, Failed);
+
+        agent.service_probe_result = failure;
+        agent.advance_seconds(seconds);
+        agent.service_probe_result = OPEN;
+        agent.advance_seconds(2);
+
+        assert_eq!(
+            agent.tracker.is_listed(id(2)),
+            returns,
+            "{failure:?}, {seconds} s"
+        );
+    }
+}
+
+#[test]
+fn sole_survivor_learns_from_a_late_refusal_that_its_network_works() {
+    let mut agent = TestAgent::with_live_peers([2]);
+    agent.service_probe_result = Unreachable;
+    agent.set_peer_status(2, Failed);
+    agent.advance_seconds(40);
+    assert_eq!(agent.view_completeness(), CutOff);
+
+    agent.service_probe_result = OPEN;
+    agent.gossip_probe_result = Refused;
+    agent.advance_seconds(2);
+
+    assert_eq!(agent.view_completeness(), Complete);
+    assert_eq!(agent.view_members(), [THIS_AGENT]);
 }
 
 #[test]
@@ -1012,7 +1075,7 @@ struct TestAgent {
     has_joined: bool,
     is_stale: bool,
     has_clients: bool,
-    silent_at: Option<Instant>,
+    last_silence: Option<Silence>,
     unreachable: BTreeSet<NodeId>,
     is_behind_proxy: bool,
     are_addresses_proven: bool,
@@ -1047,7 +1110,7 @@ impl TestAgent {
             has_joined: true,
             is_stale: false,
             has_clients: true,
-            silent_at: None,
+            last_silence: None,
             unreachable: BTreeSet::new(),
             is_behind_proxy: false,
             are_addresses_proven: true,
@@ -1129,7 +1192,7 @@ impl TestAgent {
             membership: &self.membership,
             has_joined: self.has_joined,
             is_stale: self.is_stale,
-            silent_at: self.silent_at,
+            last_silence: self.last_silence,
             is_unreachable: &|member| self.unreachable.contains(&member.id),
             has_proven_address: &|_| self.are_addresses_proven,
             providers: &self.providers,

@@ -15,10 +15,7 @@ use super::{
     probe::{Probe, ProbeId, ProbeOutcome},
     usable::{Completeness, View},
 };
-use crate::{
-    membership::{MemberStatus, Membership},
-    node::NodeId,
-};
+use crate::{membership::MemberStatus, node::NodeId};
 
 /// With more live members, only agents that have clients probe, so that a service is not flooded when its agent restarts.
 const SMALL_FLEET: usize = 16;
@@ -91,7 +88,7 @@ impl ViewTracker {
 
     /// Updates the view, and returns true if it has changed.
     pub fn update(&mut self, inputs: &ViewInputs<'_>, now: Instant) -> bool {
-        self.follow_members(inputs.membership, now);
+        self.follow_members(inputs, now);
         self.mark_replaced_hosts();
         self.update_absences(inputs, now);
 
@@ -167,8 +164,8 @@ impl ViewTracker {
             .min()
     }
 
-    fn follow_members(&mut self, membership: &Membership, now: Instant) {
-        let members = &membership.members;
+    fn follow_members(&mut self, inputs: &ViewInputs<'_>, now: Instant) {
+        let members = &inputs.membership.members;
         for member in members.values() {
             if let Some(host) = self.hosts.get_mut(&member.id) {
                 host.handle_member(member);
@@ -182,10 +179,14 @@ impl ViewTracker {
             return;
         }
 
-        // An agent that is cut off may reap members that are alive.
-        let keeps_removed = !self.current.is_complete();
+        // An agent that is cut off may reap members that are alive. One that rejoins lacks the failed ones for a moment.
+        let may_be_rejoining = inputs
+            .silent_at(now)
+            .is_some_and(|at| now < at + GRACE_TIME);
+        let is_complete = self.current.is_complete();
+        let is_kept = |host: &Host| may_be_rejoining || (!is_complete && host.is_expected);
         self.hosts
-            .retain(|id, host| members.contains_key(id) || (keeps_removed && host.is_expected));
+            .retain(|id, host| members.contains_key(id) || is_kept(host));
         for (id, host) in &mut self.hosts {
             if !members.contains_key(id) {
                 host.handle_removal(now);
@@ -203,7 +204,6 @@ impl ViewTracker {
             is_cut_off: self.is_cut_off(),
             is_alone: live_members == 1,
             deaf_at: self.deaf_at,
-            silent_at: inputs.silent_at,
             probes_services: inputs.has_clients || live_members <= SMALL_FLEET,
             min_probe_interval: PROBE_INTERVAL_PER_MEMBER
                 * u32::try_from(live_members).unwrap_or(u32::MAX),

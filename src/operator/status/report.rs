@@ -219,7 +219,7 @@ impl Sources<'_> {
         let addr = self.snapshot.about.advertised;
         let port = addr.port();
         let message = format!(
-            "no other host reaches {me} at its address {addr}, which the cloud does not list"
+            "no other host reaches {me} at its address {addr}, which is not among the seeds"
         );
         let fix = format!(
             "on a container bridge, publish port {port} for UDP and TCP and start the agent with \

@@ -61,7 +61,7 @@ pub(crate) struct StatusState {
     pub(crate) voter_list: VoterListReport,
     /// True if the agent's view of the members is incomplete, because it has lost contact.
     pub(crate) is_cut_off: bool,
-    /// True if no cloud lists this agent's address, and no peer on another host has reached it there.
+    /// True if no provider lists this agent's address, and no peer on another host has reached it there.
     pub(crate) is_unreached: bool,
     pub(crate) statefulset: Option<String>,
     pub(crate) notes: Vec<Problem>,

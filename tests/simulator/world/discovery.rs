@@ -143,6 +143,9 @@ impl Simulation {
         exchange: ExchangeId,
         to: SocketAddr,
     ) -> Option<HostIndex> {
+        if self.network.bridged.contains(&to) {
+            return None;
+        }
         let Some(balancer) = self.balancers.get_mut(&to) else {
             return self.by_addr.get(&to).copied();
         };

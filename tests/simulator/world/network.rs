@@ -41,8 +41,8 @@ pub(crate) struct SimNetwork {
     cuts: BTreeSet<(HostIndex, HostIndex)>,
     /// Directed pairs between which datagrams are lost, and streams are not.
     pub(crate) udp_cuts: BTreeSet<(HostIndex, HostIndex)>,
-    /// Hosts that nothing reaches at their advertised addresses. The connections that they open still work.
-    pub(crate) misaddressed: BTreeSet<HostIndex>,
+    /// Addresses on a container bridge, which nothing reaches. A NAT lets their hosts open connections.
+    pub(crate) bridged: BTreeSet<SocketAddr>,
     /// Hosts that neither send nor receive a datagram that is large enough to carry a record.
     pub(crate) loses_large_datagrams: BTreeSet<HostIndex>,
     /// Sequence numbers of the packets to drop. Datagrams and TCP connections are counted together, from 1.
@@ -72,7 +72,7 @@ impl Default for SimNetwork {
             bootstrap_messages: 0,
             cuts: BTreeSet::new(),
             udp_cuts: BTreeSet::new(),
-            misaddressed: BTreeSet::new(),
+            bridged: BTreeSet::new(),
             loses_large_datagrams: BTreeSet::new(),
             dropped_packets: 0..=0,
             sent: 0,
@@ -202,9 +202,9 @@ impl Simulation {
         self.network.loses_large_datagrams.clear();
     }
 
-    /// Returns the address from which a host's packets come. A NAT replaces that of a misaddressed one.
+    /// Returns the address from which a host's packets come.
     pub(super) fn source_addr(&self, host: HostIndex) -> SocketAddr {
-        if self.network.misaddressed.contains(&host) {
+        if self.network.bridged.contains(&self.hosts[host].addr) {
             return Self::addr_of(host);
         }
         self.hosts[host].addr
@@ -264,6 +264,7 @@ impl Simulation {
             let opened = wire::open(&self.hosts[from].cluster, &payload);
             *count += u64::from(opened.is_ok_and(|(_, message)| is_coordinate(message)));
         }
+        lost |= self.network.bridged.contains(&to);
         let to = self.by_addr.get(&to).copied();
         let at = self.now + self.latency(from, to);
         let Some(to) = to else {
@@ -275,7 +276,6 @@ impl Simulation {
         }
         let is_too_large_for = |host| self.network.loses_large_datagrams.contains(host);
         lost |= payload.len() > MAX_SMALL_DATAGRAM && [from, to].iter().any(is_too_large_for);
-        lost |= self.network.misaddressed.contains(&to);
         let payload = self.forge_coordinate(from, payload);
         if !lost && !self.network.is_cut(from, to) && !self.network.udp_cuts.contains(&(from, to)) {
             let from = self.source_addr(from);
@@ -344,7 +344,6 @@ impl Simulation {
             (1.0 - self.network.loss_from(from)) * (1.0 - self.network.loss_from(to));
         let is_late = connect_within < HANDSHAKE_RETRY && !self.rng.random_bool(shakes_hands);
         if self.network.is_cut_either_way(from, to)
-            || self.network.misaddressed.contains(&to)
             || self.network.count_and_should_drop()
             || is_late
         {

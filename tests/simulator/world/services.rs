@@ -73,6 +73,7 @@ impl ServiceFleet {
             let check = Check::MIX[world.rng.random_range(0..Check::MIX.len())];
             let mut host = WebHost::new(index, check, world.now);
             host.has_mesh_proxy = seed % 4 == 3;
+            host.is_gossip_proxied = seed % 8 == 7;
             hosts.push(host);
         }
 
@@ -243,9 +244,7 @@ impl ServiceFleet {
         let mut addr = Simulation::addr_of(host);
         if is_misaddressed {
             addr.set_ip(BRIDGE_IP.into());
-            self.world.network.misaddressed.insert(host);
-        } else {
-            self.world.network.misaddressed.remove(&host);
+            self.world.network.bridged.insert(addr);
         }
         self.world.move_to_address(host, addr);
     }

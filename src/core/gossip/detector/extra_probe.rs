@@ -303,7 +303,10 @@ impl ExtraProbes {
                 probe.stage = Stage::Expired;
                 out.push(wake_after(LATE_ACK_WINDOW, probe));
                 if probe.purpose == ProbePurpose::CheckAddress {
-                    return Some(ProbeFailure::Address(target));
+                    // The members that were asked to help answer within this time, unless this node is cut off.
+                    let asked_at = sent_at + context.timing.probe_rtt;
+                    let is_connected = context.members.last_contact() > Some(asked_at);
+                    return is_connected.then_some(ProbeFailure::Address(target));
                 }
 
                 let report = self.suspicion_of(&target, Evidence::Silent, context)?;

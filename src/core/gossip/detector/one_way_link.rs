@@ -43,7 +43,9 @@ impl OneWayDetector {
 
         // This clears the path (UDP, TCP or indirect) that is shown for the member.
         probes.mark_unreachable(target.id);
-        self.handle_miss(target, context);
+        if self.record_miss(target.id) {
+            warn_of_unreachable(target, context);
+        }
         Some(target.id)
     }
 
@@ -55,14 +57,11 @@ impl OneWayDetector {
         }
     }
 
-    pub(super) fn handle_miss(&mut self, target: Peer, context: &GossipContext<'_>) {
-        let has_become_unreachable = self.record_miss(target.id);
-        if has_become_unreachable {
-            tracing::warn!(
-                id = %target.id, name = name_of(target.id, context), addr = %target.addr(),
-                "a member is sending messages, but nothing that is sent to its address arrives: start its agent with \
-                 an --advertise address that others can reach, or open that port for UDP and TCP"
-            );
+    /// Records that a member which has never answered has missed another probe, just after a sign of life.
+    pub(super) fn handle_failed_check(&mut self, target: Peer, context: &GossipContext<'_>) {
+        if !self.is_unreachable(&target.id) {
+            self.missed_probes.insert(target.id, MISSED_PROBE_THRESHOLD);
+            warn_of_unreachable(target, context);
         }
     }
 
@@ -127,6 +126,14 @@ impl OneWayDetector {
     pub(super) fn retain(&mut self, known: impl Fn(&NodeId) -> bool) {
         self.missed_probes.retain(|id, _| known(id));
     }
+}
+
+fn warn_of_unreachable(member: Peer, context: &GossipContext<'_>) {
+    tracing::warn!(
+        id = %member.id, name = name_of(member.id, context), addr = %member.addr(),
+        "a member is sending messages, but nothing that is sent to its address arrives: start its agent with \
+         an --advertise address that others can reach, or open that port for UDP and TCP"
+    );
 }
 
 fn name_of(id: NodeId, context: &GossipContext<'_>) -> String {

@@ -37,9 +37,10 @@ pub(crate) enum Request {
     #[n(0)]
     Exchange(#[n(0)] EncodedState),
     /// The digest of the sender's state. If the receiver's digest differs, it replies with the hashes of its entries.
-    /// A large table adds the digests of its buckets (see `sync::buckets`).
+    /// A large table adds the digests of its buckets (see `sync::buckets`). The last field is the digest of the failed
+    /// members, which releases up to 0.8.0 omit.
     #[n(1)]
-    SyncDigest(#[n(0)] u64, #[n(1)] Option<ByteVec>),
+    SyncDigest(#[n(0)] u64, #[n(1)] Option<ByteVec>, #[n(2)] Option<u64>),
     /// A bootstrap message, signed by the sender for this receiver. Any answer is sent as a separate request.
     #[n(2)]
     Bootstrap(#[n(0)] SignatureWithKey, #[n(1)] ByteVec),
@@ -88,9 +89,15 @@ pub(crate) enum Reply {
     Swim(#[n(0)] EmbeddedDatagrams),
     /// The two nodes' membership digests differ. Holds the hash of each of the responder's member entries, so that the
     /// requester can tell which ones differ, and the responder's id, which releases up to 0.4.0 omit.
-    /// If only some buckets are listed, the last field has one bit for each.
+    /// If only some buckets are listed, the third field has one bit for each. If the digests of the failed members
+    /// differ, the last has their hashes.
     #[n(5)]
-    Differ(#[n(0)] ByteVec, #[n(1)] Option<NodeId>, #[n(2)] Option<u64>),
+    Differ(
+        #[n(0)] ByteVec,
+        #[n(1)] Option<NodeId>,
+        #[n(2)] Option<u64>,
+        #[n(3)] Option<ByteVec>,
+    ),
     /// The state of the responder's keyring.
     #[n(6)]
     Keys(#[n(0)] KeyReply),
@@ -332,6 +339,10 @@ impl SharedState {
             absences: Vec::new(),
             is_partial: false,
         }
+    }
+
+    pub(crate) fn has_leave_of(&self, peer: &Peer) -> bool {
+        self.left.iter().any(|leave| leave.peer() == peer)
     }
 
     /// Removes the entries whose node start timestamp fails `is_plausible`. Returns `None` if the sender's own

@@ -16,7 +16,7 @@ use super::{
     },
     duplicates::{DuplicateChange, EpochConflict},
     peer::Peer,
-    signed_record::{GenerationProof, Record, Stamp},
+    signed_record::{GenerationProof, LeaveMessage, Record, Stamp},
 };
 use crate::{
     gossip::{
@@ -504,8 +504,10 @@ impl GossipComponents {
             {
                 self.handle_rumour(rumour, now);
                 if self.members.awaits_record(owner.id, stamp) {
-                    let is_active = true;
-                    announced.push(entry_hash(&owner, is_active, Some(stamp)));
+                    // The owner may have left by the time that the sender answers.
+                    for is_active in [true, false] {
+                        announced.push(entry_hash(&owner, is_active, Some(stamp)));
+                    }
                 }
             }
 
@@ -555,41 +557,64 @@ impl GossipComponents {
             };
             // Relaying sends a record to a few chosen members instead of gossiping it. `should_relay` allows that only
             // for a new or restarted member, or a minor change.
-            if owner.status == SwimStatus::Alive && self.should_relay(&owner.peer, record) {
+            let is_alive = owner.status == SwimStatus::Alive && !state.has_leave_of(&owner.peer);
+            if is_alive && self.should_relay(&owner.peer, record) {
                 relayed.push(owner);
             }
         }
         relayed
     }
 
-    /// Returns the members whose records in `state` were announced, or changed during an outage, as far as the rumour
-    /// queue has room for them.
-    fn members_to_announce(&self, state: &SharedState) -> Vec<Peer> {
+    /// Returns the members whose new records in `state` are to be gossiped, as far as the rumour queue has room for them.
+    ///
+    /// A record that was announced always is. So are a few others that are not `relayed`, because whatever made this node
+    /// miss them may have affected others. The sender's own counts even among many.
+    fn members_to_announce(
+        &self,
+        state: &SharedState,
+        relayed: &[MemberState],
+        dissemination: Dissemination,
+    ) -> Vec<Peer> {
+        let is_few = state.records.len() <= MAX_RELAYED_PER_MERGE;
+        let is_to_be_gossiped = |record: &&Arc<Record>| {
+            let owner = record.owner();
+            let is_relayed = relayed.iter().any(|member| member.peer.id == owner);
+            let is_missed = dissemination == Dissemination::Gossiped
+                && !is_relayed
+                && (owner == state.sender.id || (is_few && self.members.contains(&owner)));
+
+            is_missed || self.members.awaits_record(owner, record.stamp())
+        };
+        let owner_of = |record: &Arc<Record>| {
+            let in_state = find_member(state, record.owner()).map(|member| member.peer);
+            in_state.or_else(|| self.members.peer(&record.owner()))
+        };
+
         state
             .records
             .iter()
-            .filter(|record| {
-                self.members.awaits_record(record.owner(), record.stamp())
-                    || self.has_changed_while_failed(record)
-            })
-            .filter_map(|record| self.members.peer(&record.owner()))
+            .filter(is_to_be_gossiped)
+            .filter_map(owner_of)
+            .filter(|owner| owner.id != self.swim.me().id)
             .take(spare_rumour_capacity(self.swim.backlog()))
             .collect()
     }
 
-    /// Returns true if `record` is a later version from the same run of a member that is failed here.
-    ///
-    /// Its owner gossips it when it rejoins. But that is no longer news here and is not forwarded, so the members that
-    /// the owner does not reach itself would keep the old record until their next sync.
-    fn has_changed_while_failed(&self, record: &Record) -> bool {
-        let owner = record.owner();
-        let Some(known) = self.members.record(&owner) else {
-            return false;
-        };
+    /// Records the new leave messages in a peer's state. A few about known members are gossiped, as records are.
+    fn merge_leaves(&self, leaves: &[LeaveMessage], out: &mut Vec<Action>) {
+        let is_few = leaves.len() <= MAX_RELAYED_PER_MERGE;
 
-        let is_same_run = known.stamp().epoch == record.stamp().epoch;
-        let is_failed = self.members.status(&owner) == Some(MemberStatus::Failed);
-        is_failed && is_same_run && known.stamp() < record.stamp()
+        for leave in leaves {
+            let id = leave.peer().id;
+            if id == self.swim.me().id {
+                continue;
+            }
+
+            out.push(Action::RecordLeave(*leave));
+            if is_few && self.members.peer(&id) == Some(*leave.peer()) {
+                out.push(Action::Broadcast(Rumour::Left((*leave).into())));
+            }
+        }
     }
 
     /// Merges the membership state received from a peer. Returns whether the sender was another node, this node itself,
@@ -620,7 +645,8 @@ impl GossipComponents {
 
     /// Stores the records in another node's state, and queues the actions that merge its members. Nothing is stored if
     /// the sender is outdated or forgotten, or has an implausible start time. Only the records are stored if it is
-    /// unproven (its own signed record is missing), or was on the other side of a partition.
+    /// unproven (its own signed record is missing). If it has left, or was on the other side of a partition, the leave
+    /// messages are too.
     fn merge_peer_state(&mut self, state: SharedState, dissemination: Dissemination, now: Instant) {
         let me = self.swim.me().id;
         let sender = state.sender;
@@ -636,15 +662,11 @@ impl GossipComponents {
         };
 
         // Whether to relay a record depends on the one that it replaces, so decide before storing them.
-        let has_sender_record = state
-            .records
-            .iter()
-            .any(|record| record.owner() == sender.id);
         let relayed = match dissemination {
             Dissemination::Gossiped => self.members_to_relay(&state),
             Dissemination::LocalOnly => Vec::new(),
         };
-        let announced = self.members_to_announce(&state);
+        let announced = self.members_to_announce(&state, &relayed, dissemination);
         self.store_records(std::mem::take(&mut state.records));
         if !self.members.is_proven(&sender) {
             self.link.count_refused();
@@ -652,6 +674,12 @@ impl GossipComponents {
         }
 
         let mut out = Vec::from_iter(announced.into_iter().map(Action::BroadcastMetadata));
+        self.merge_leaves(&state.left, &mut out);
+        if state.has_leave_of(&sender) || self.members.has_left(&sender) {
+            self.actions.push_front(out);
+            return;
+        }
+
         let context = gossip_context!(self, now);
         // If either node has the other marked as failed, `resolve` reports a partition. It then also adds the actions
         // by which this node rejoins, if its side must yield.
@@ -661,27 +689,13 @@ impl GossipComponents {
             return;
         }
 
-        self.members.record_contact(sender, now);
-        // Queue the merge: first the leave messages, then the sender, then the other members, and last the sender's
-        // entry for this node.
-        for leave in state.left {
-            if leave.peer().id != me {
-                out.push(Action::RecordLeave(leave));
-            }
-        }
+        self.record_contact(sender, now);
 
-        // The sender's new record is gossiped unless it is relayed. If the rumour queue is full, it is left to syncs.
-        let is_sender_relayed = relayed.iter().any(|member| member.peer == sender);
+        // Queue the merge: first the sender, then the other members, and last the sender's entry for this node.
         out.extend(relayed.into_iter().map(Action::Relay));
         let sender_entry = MemberState::alive(sender);
         match dissemination {
-            Dissemination::Gossiped => {
-                let has_room = spare_rumour_capacity(self.swim.backlog()) > 0;
-                if has_sender_record && !is_sender_relayed && has_room {
-                    out.push(Action::BroadcastMetadata(sender));
-                }
-                out.push(Action::AddMember(sender_entry));
-            }
+            Dissemination::Gossiped => out.push(Action::AddMember(sender_entry)),
             // The members that this node is joining know the sender already.
             Dissemination::LocalOnly => {
                 if self.members.has_room_for(&sender.id) {

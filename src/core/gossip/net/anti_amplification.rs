@@ -22,7 +22,7 @@ use crate::{
 /// Type tags of the two message items that validate an address: a cookie sent to the address, and its echo in reply.
 /// The tags must differ from those in `rumours`.
 const COOKIE: u8 = 9;
-const ECHO: u8 = 10;
+pub(crate) const ECHO: u8 = 10;
 /// Cookie length in bytes. A 64-bit cookie cannot be guessed.
 const COOKIE_LEN: usize = 8;
 /// Number of bytes that a cookie takes in a message, whether it is being issued or sent back as proof of the address.

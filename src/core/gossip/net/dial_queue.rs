@@ -96,6 +96,7 @@ impl DialCategory {
             DialPurpose::Exchange
             | DialPurpose::SyncDigest
             | DialPurpose::SyncEntries
+            | DialPurpose::Handover
             | DialPurpose::Bootstrap
             | DialPurpose::Keys(..)
             | DialPurpose::Ping(_)
@@ -117,6 +118,7 @@ fn is_exclusive(purpose: DialPurpose) -> bool {
         | DialPurpose::DuplicateCheck => true,
         DialPurpose::Ping(_)
         | DialPurpose::Check(_)
+        | DialPurpose::Handover
         | DialPurpose::Bootstrap
         | DialPurpose::Keys(..) => false,
     }

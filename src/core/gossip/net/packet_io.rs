@@ -778,7 +778,7 @@ mod tests {
         link.queue_request(
             to,
             DialPurpose::SyncDigest,
-            DialContent::Payload(cbor::write(&Request::SyncDigest(SENT_DIGEST, None))),
+            DialContent::Payload(cbor::write(&Request::SyncDigest(SENT_DIGEST, None, None))),
         );
         assert!(link.is_pending(to, DialPurpose::SyncDigest));
         assert_eq!(link.syncs(), 1);
@@ -821,7 +821,8 @@ mod tests {
 
     /// Starts a request to `to`, and returns its first attempt.
     fn start_sync_request(link: &mut Link, to: SocketAddr) -> Dial {
-        let content = DialContent::Payload(cbor::write(&Request::SyncDigest(SENT_DIGEST, None)));
+        let content =
+            DialContent::Payload(cbor::write(&Request::SyncDigest(SENT_DIGEST, None, None)));
         link.queue_request(to, DialPurpose::SyncDigest, content);
         poll_dial(link).unwrap()
     }
@@ -859,7 +860,7 @@ mod tests {
         assert!(
             matches!(
                 opened,
-                InboundRequest::Request(Some(Request::SyncDigest(SENT_DIGEST, None)), _)
+                InboundRequest::Request(Some(Request::SyncDigest(SENT_DIGEST, None, None)), _)
             ),
             "{opened:?}"
         );

@@ -7,7 +7,7 @@ use rand::{rngs::StdRng, seq::IndexedRandom as _};
 
 use super::{
     announcement_pacer::AnnouncementPacer, buckets::Buckets,
-    lasting_differences::LastingDifferences, relay::RecordRelay,
+    lasting_differences::LastingDifferences, probe_digest::DigestComparison, relay::RecordRelay,
 };
 use crate::{
     gossip::{
@@ -26,7 +26,7 @@ use crate::{
 /// anti-entropy sync. Without a limit, each of 10,000 nodes that join at once would gossip about the others for half an
 /// hour.
 ///
-/// A full queue drains in three to five seconds with the `lan` profile: each rumour is sent 12 to 24 times, at 30
+/// A full queue drains in two to three seconds with the `lan` profile: each rumour is sent 9 to 17 times, at 30
 /// datagrams a second, and a datagram holds 33 membership updates or five signed metadata items.
 const FULL_BACKLOG: Backlog = Backlog {
     updates: 128,
@@ -40,17 +40,23 @@ const MIN_FETCH_DELAY: Duration = Duration::from_millis(250);
 const MAX_FETCH_DELAY: Duration = Duration::from_secs(2);
 /// Factor by which a sync without a difference lengthens the interval, in addition to the doubling.
 const MATCH_BACKOFF: u32 = 8;
+/// Number of consecutive periodic syncs that are left out while pings show no difference. One in ten minutes remains.
+const MAX_SKIPPED: u32 = 19;
 
 /// The schedule of anti-entropy syncs and of requests for missing metadata records.
 #[derive(Debug)]
 pub(crate) struct AntiEntropy {
     /// Interval between the next anti-entropy sync and the one after it. It doubles each time, up to a limit.
     interval: Duration,
+    /// True if the scheduled sync follows the previous one after the longest interval.
+    is_periodic: bool,
+    skipped: u32,
     /// Sequence number of the current schedule. Timers of earlier schedules are ignored.
     schedule_id: SyncScheduleId,
     /// Set while the rumour queue is full; new members are then spread only by anti-entropy sync.
     is_backlog_full: bool,
     missing: MissingRecords,
+    comparison: DigestComparison,
     relay: RecordRelay,
     pacer: AnnouncementPacer,
     lasting_differences: LastingDifferences,
@@ -110,14 +116,21 @@ impl AntiEntropy {
     pub(crate) fn new(timing: &Timing) -> Self {
         Self {
             interval: timing.compare_period,
+            is_periodic: true,
+            skipped: 0,
             schedule_id: SyncScheduleId::default(),
             is_backlog_full: false,
             missing: MissingRecords::default(),
+            comparison: DigestComparison::default(),
             relay: RecordRelay::default(),
             pacer: AnnouncementPacer::default(),
             lasting_differences: LastingDifferences::default(),
             pending_sync: None,
         }
+    }
+
+    pub(crate) fn comparison(&mut self) -> &mut DigestComparison {
+        &mut self.comparison
     }
 
     pub(crate) fn relay(&mut self) -> &mut RecordRelay {
@@ -135,32 +148,53 @@ impl AntiEntropy {
         from: SocketAddr,
         theirs: EntryHash,
         their_buckets: &[u8],
+        their_failed: Option<EntryHash>,
         context: &GossipContext<'_>,
     ) -> Reply {
         let members = context.members;
         let difference = theirs ^ members.digest();
-        if difference == 0 {
+        let failed_difference = their_failed.map_or(0, |theirs| theirs ^ members.failed_digest());
+        if difference == 0 && failed_difference == 0 {
             return Reply::Same;
         }
 
         if members.is_selective() {
             let period = context.timing.compare_period;
-            let is_due =
-                self.lasting_differences
-                    .try_report(from.ip(), difference, period, context.now);
+            let both = difference ^ failed_difference.rotate_left(1);
+            let is_due = self
+                .lasting_differences
+                .try_report(from.ip(), both, period, context.now);
             if !is_due {
                 return Reply::Same;
             }
         }
 
-        let buckets = Buckets::differing(their_buckets, members);
+        let buckets = if difference == 0 {
+            Buckets::NONE
+        } else {
+            Buckets::differing(their_buckets, members)
+        };
         let hashes = tcp_messages::put_hashes(buckets.hashes(members).map(|(_, hash)| hash));
-        Reply::Differ(hashes, Some(context.me().id), buckets.encode())
+        let failed =
+            (failed_difference != 0).then(|| tcp_messages::put_hashes(members.failed_hashes()));
+        Reply::Differ(hashes, Some(context.me().id), buckets.encode(), failed)
+    }
+
+    /// Returns true if the scheduled sync may be left out, because the digests in pings would have shown a difference.
+    /// Some periodic syncs remain, in case two of those short digests collide.
+    pub(crate) fn try_skip(&mut self, context: &GossipContext<'_>) -> bool {
+        let may_skip = self.is_periodic
+            && self.skipped < MAX_SKIPPED
+            && self.comparison.has_recent_match(context);
+
+        self.skipped = if may_skip { self.skipped + 1 } else { 0 };
+        may_skip
     }
 
     /// Returns the next sync to schedule. The interval doubles each time, up to `compare_period`.
     pub(crate) fn next(&mut self, timing: &Timing) -> ScheduledSync {
         let after = self.interval;
+        self.is_periodic = after == timing.compare_period;
         self.interval = (after * 2).min(timing.compare_period);
         ScheduledSync {
             after,
@@ -178,6 +212,7 @@ impl AntiEntropy {
     /// is found.
     pub(crate) fn restart_schedule(&mut self, timing: &Timing) -> ScheduledSync {
         self.schedule_id = SyncScheduleId(self.schedule_id.0 + 1);
+        self.is_periodic = false;
         // The first sync partner may lack the same entries, so the second sync also comes soon.
         self.interval = timing.gossip_period * 5 / 2;
         // Wait for one gossip round, which delivers most updates anyway.
@@ -200,6 +235,12 @@ impl AntiEntropy {
             out.push(Action::SyncSoon);
         }
         self.is_backlog_full = is_full;
+    }
+
+    /// Returns an early sync after an event that gossip may not have survived, if the peers' pings would not reveal that.
+    /// That is so among earlier releases.
+    pub(crate) fn sync_unless_compared(&self, context: &GossipContext<'_>) -> Option<Action> {
+        (!self.comparison.has_recent_match(context)).then_some(Action::SyncSoon)
     }
 
     /// Schedules a request for a member's metadata, in case it does not arrive by gossip within one round.

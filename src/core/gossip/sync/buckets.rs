@@ -22,6 +22,7 @@ pub(crate) struct Buckets(u64);
 
 impl Buckets {
     pub(crate) const ALL: Self = Self(u64::MAX);
+    pub(crate) const NONE: Self = Self(0);
 
     /// Returns the buckets in which `members` differs from a peer's result of [`encode_digests`].
     ///
@@ -48,9 +49,11 @@ impl Buckets {
 
     /// Returns the hashes of the entries in these buckets, in id order.
     pub(crate) fn hashes(self, members: &MemberTable) -> impl Iterator<Item = (NodeId, EntryHash)> {
-        members
-            .hashes()
-            .filter(move |(id, _)| self.0 & (1 << bucket_of(id)) != 0)
+        members.hashes().filter(move |(id, _)| self.contains(id))
+    }
+
+    pub(crate) fn contains(self, id: &NodeId) -> bool {
+        self.0 & (1 << bucket_of(id)) != 0
     }
 }
 
@@ -116,7 +119,7 @@ mod tests {
             #[n(1)]
             SyncDigest(#[n(0)] u64),
         }
-        let request = Request::SyncDigest(7, Some(vec![0; 2 * BUCKETS].into()));
+        let request = Request::SyncDigest(7, Some(vec![0; 2 * BUCKETS].into()), Some(9));
 
         let EarlierRequest::SyncDigest(digest) = minicbor::decode(&cbor::write(&request)).unwrap();
 

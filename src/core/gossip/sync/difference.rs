@@ -13,6 +13,7 @@ use crate::{
         identity::signed_record::Stamp,
         members::MemberTable,
     },
+    membership::MemberStatus,
     node::NodeId,
 };
 
@@ -103,6 +104,27 @@ impl SyncDifference {
         difference.lacking = lacking.into_iter().take(MAX_BATCH_ENTRIES).collect();
         difference.wanted = rotate_to(tcp_messages::start_offset(me), Vec::from_iter(only_theirs));
         difference
+    }
+
+    /// Adds the members whose entries are equal, although one side lacks their leave messages. `their_failed` are the sorted
+    /// hashes of the peer's failed members, and `theirs` those of all its entries in `buckets`.
+    pub(crate) fn add_missed_leaves(
+        &mut self,
+        their_failed: &[EntryHash],
+        theirs: &[EntryHash],
+        buckets: Buckets,
+        members: &MemberTable,
+    ) {
+        for ((id, hash), (status, _)) in members.hashes().zip(members.hashes_by_status()) {
+            let is_shared = !buckets.contains(&id) || theirs.binary_search(&hash).is_ok();
+            let has_failed_there = their_failed.binary_search(&hash).is_ok();
+
+            if status == MemberStatus::Left && has_failed_there {
+                self.offer_status(id);
+            } else if status == MemberStatus::Failed && is_shared && !has_failed_there {
+                self.request_status(hash);
+            }
+        }
     }
 
     /// Returns a difference that only requests the entries with these hashes.

@@ -37,11 +37,8 @@ const MAX_WAITING: usize = 32;
 
 /// Number of waiting records at which changes of known members are left to syncs, which send each record only once.
 const MAX_WAITING_CHANGES: usize = 4;
-/// Number of gossip periods without a new record that end a series.
-const SERIES_GAP: u32 = 15;
-
-/// Number of records in a series from which it is followed by a comparison of digests.
-const MIN_CHECKED_SERIES: usize = 4;
+/// Number of gossip periods for which that lasts. Syncs spread a change of all members' records in about that time.
+const OVERFLOW_PERIODS: u32 = 10;
 
 /// The bytes of records in one datagram. The rest is for the header and for address validation.
 const MAX_RECORD_BYTES: usize = MAX_PAYLOAD - 150;
@@ -52,16 +49,8 @@ pub(crate) struct RecordRelay {
     waiting: VecDeque<WaitingRecord>,
     /// The earliest time of the scheduled round. A timer that fires before it has been superseded.
     next_round: Option<Instant>,
-    /// True if a record has been dropped, and a sync requested in its place, since the relay was last idle.
-    has_overflowed: bool,
-    series: Option<Series>,
-}
-
-/// Records that have arrived in close succession. While members come and go, the neighbours can miss some.
-#[derive(Debug, Clone, Copy)]
-struct Series {
-    records: usize,
-    ends_at: Instant,
+    /// The end of the time for which changes are left to syncs, because a record has not fitted.
+    overflow_ends_at: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -95,13 +84,12 @@ impl RecordRelay {
         context: &GossipContext<'_>,
         out: &mut Vec<Action>,
     ) {
-        self.extend_series(context, out);
-
         // A round reads the latest record from the member table, so one entry per owner is enough.
         self.waiting.retain(|waiting| waiting.owner != owner);
+        let has_overflowed = self.overflow_ends_at.is_some_and(|at| context.now < at);
         let capacity = if is_newcomer {
             MAX_WAITING
-        } else if self.has_overflowed {
+        } else if has_overflowed {
             0
         } else {
             MAX_WAITING_CHANGES
@@ -112,9 +100,10 @@ impl RecordRelay {
                 is_newcomer,
                 senders: [owner; 3],
             });
-        } else if !self.has_overflowed {
+        } else if !has_overflowed {
             // The records that do not fit are left to anti-entropy.
-            self.has_overflowed = true;
+            self.overflow_ends_at =
+                Some(context.now + context.timing.gossip_period * OVERFLOW_PERIODS);
             out.push(Action::SyncSoon);
         }
 
@@ -131,38 +120,6 @@ impl RecordRelay {
                 TimerDelay::UpTo(gossip_period / 4),
                 TimerEvent::Relay,
             ));
-        }
-    }
-
-    fn extend_series(&mut self, context: &GossipContext<'_>, out: &mut Vec<Action>) {
-        let ends_at = context.now + context.timing.gossip_period * SERIES_GAP;
-        let earlier = self.series.map_or(0, |series| series.records);
-
-        self.series = Some(Series {
-            records: earlier + 1,
-            ends_at,
-        });
-        if earlier == 0 {
-            out.push(Action::ScheduleAt(ends_at, TimerEvent::CheckRelay));
-        }
-    }
-
-    /// Ends the series if no further record has arrived. After a long one, syncs with a random member.
-    pub(crate) fn check_series(
-        &mut self,
-        context: &GossipContext<'_>,
-        rng: &mut StdRng,
-        out: &mut Vec<Action>,
-    ) {
-        let Some(series) = self.series else { return };
-        if context.now < series.ends_at {
-            out.push(Action::ScheduleAt(series.ends_at, TimerEvent::CheckRelay));
-            return;
-        }
-
-        self.series = None;
-        if series.records >= MIN_CHECKED_SERIES {
-            out.extend(context.random_peer(rng).map(Action::sync));
         }
     }
 
@@ -192,7 +149,6 @@ impl RecordRelay {
         }
         if self.waiting.is_empty() {
             self.next_round = None;
-            self.has_overflowed = false;
             return;
         }
 
@@ -230,7 +186,7 @@ impl RecordRelay {
     }
 
     /// Removes as many waiting records as fit in one datagram, and returns each with its encoding. Those of members
-    /// that are no longer active are dropped.
+    /// that have failed are dropped.
     fn take_batch(&mut self, context: &GossipContext<'_>) -> Vec<(WaitingRecord, Vec<u8>)> {
         let mut batch = Vec::new();
         let mut bytes = 0;
@@ -242,7 +198,7 @@ impl RecordRelay {
             let Some(record) = context.members.record(&next.owner) else {
                 continue;
             };
-            if !context.members.liveness(&owner).is_active() {
+            if context.members.liveness(&owner) == MemberLiveness::Failed {
                 continue;
             }
 

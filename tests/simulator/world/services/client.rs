@@ -29,7 +29,7 @@ use crate::world::{HostIndex, Simulation};
 /// The longest time between two snapshots of an agent.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(1_400);
 /// The time after which Linux repeats an unanswered SYN.
-const SYN_RETRY: Duration = Duration::from_secs(1);
+pub(super) const SYN_RETRY: Duration = Duration::from_secs(1);
 
 pub(super) struct Client {
     pub(super) host: HostIndex,
@@ -144,7 +144,7 @@ impl Client {
             membership: &membership,
             has_joined: gossip.joined(),
             is_stale: gossip.is_stale(now),
-            silent_at: gossip.silent_at(now),
+            last_silence: gossip.last_silence(now),
             is_unreachable: &|member| {
                 self.mutant != Some(ViewMutant::TrustsAdvertisedAddress)
                     && gossip.is_unreachable(member.id)
@@ -213,7 +213,14 @@ impl Client {
     fn send_syn(&mut self, probe: Probe, started: Instant, world: &Simulation, hosts: &[WebHost]) {
         let target = &hosts[host_at(probe.addr.ip(), world)];
         let outcome = target.respond(&probe, &hosts[self.host], world);
-        if outcome == ProbeOutcome::Unreachable && started == world.now {
+
+        // A proxy accepts the connection at once, and then repeats its own SYN.
+        let waits_in_proxy = outcome == ProbeOutcome::Hung && !hosts[self.host].reaches(target);
+        if (outcome == ProbeOutcome::Unreachable || waits_in_proxy) && started == world.now {
+            if waits_in_proxy {
+                self.probes
+                    .push((started, probe.clone(), ProbeOutcome::Connected));
+            }
             self.unanswered.push((started, probe));
             return;
         }
@@ -247,7 +254,7 @@ impl Client {
             ends_at = started + probe.connect_timeout();
             self.unreachable.insert(probe.addr);
         } else if outcome == ProbeOutcome::Hung {
-            ends_at += probe.response_timeout();
+            ends_at = started + probe.response_timeout();
             self.probes
                 .push((world.now, probe.clone(), ProbeOutcome::Connected));
         }

@@ -62,6 +62,8 @@ pub(super) struct WebHost {
     pub(super) is_misaddressed: bool,
     /// A local proxy accepts each connection that the host opens, and only then dials the destination.
     pub(super) has_mesh_proxy: bool,
+    /// The gossip port is not exempt from that proxy.
+    pub(super) is_gossip_proxied: bool,
     pub(super) is_leaving: bool,
     pub(super) is_draining: bool,
     own_check: OwnCheck,
@@ -80,6 +82,7 @@ impl WebHost {
             is_gossip_blocked: false,
             is_misaddressed: false,
             has_mesh_proxy: false,
+            is_gossip_proxied: false,
             is_leaving: false,
             is_draining: false,
             own_check: OwnCheck::default(),
@@ -106,7 +109,8 @@ impl WebHost {
     /// Returns what a probe from the host `from` finds.
     pub(super) fn respond(&self, probe: &Probe, from: &Self, world: &Simulation) -> ProbeOutcome {
         let outcome = self.respond_directly(probe, from, world);
-        if !from.has_mesh_proxy {
+        let is_exempt = probe.kind == ProbeKind::Agent && !from.is_gossip_proxied;
+        if !from.has_mesh_proxy || is_exempt {
             return outcome;
         }
 

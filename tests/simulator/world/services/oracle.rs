@@ -9,7 +9,7 @@ use std::{
 
 use super::{
     MAX_CLIENTS,
-    client::{Client, Roster},
+    client::{Client, Roster, SYN_RETRY},
     host::{Check, Service, WebHost},
 };
 use crate::world::{HostIndex, Simulation};
@@ -25,6 +25,8 @@ const LATEST_FIRST_PROBE: Duration = Duration::from_secs(5);
 /// The longest time between two probes of a checked endpoint, and from the second one's start until its last SYN.
 const CHECKED_PROBE_GAP: Duration = Duration::from_millis(3_200);
 const UNCHECKED_PROBE_GAP: Duration = Duration::from_millis(6_200);
+/// The survivor of a pair excuses three silent probes, because it cannot tell them from a blip of its own network.
+const EXCUSED_SILENCE: Duration = Duration::from_secs(6);
 /// The time within which an address that no agent reaches is recognised.
 const MISADDRESS_DROP_WITHIN: Duration = Duration::from_secs(20);
 
@@ -102,7 +104,7 @@ impl Oracle {
                     .entry((from.index, host.index))
                     .or_insert_with(|| Expectation::new(world.now));
                 expectation.track_absence(from, host, is_cut_off, world);
-                expectation.track_vacancy(host, doubts_itself, world.now);
+                expectation.track_vacancy(host, doubts_itself, hosts.len() == 2, world.now);
                 expectation.update_demand(from, host, world);
                 // Without gossip, an agent has no way to test a member that has no endpoint.
                 if has_lost_gossip && host.check == Check::NoEndpoint {
@@ -119,7 +121,9 @@ impl Oracle {
                 }
             }
 
-            if let Some(client) = client {
+            if let Some(client) = client
+                && is_cut_off
+            {
                 check_isolation_is_admitted(client, hosts)?;
             }
         }
@@ -186,7 +190,7 @@ impl Expectation {
     }
 
     /// Finds out whether the client's agent can know that the address has been vacant.
-    fn track_vacancy(&mut self, host: &WebHost, doubts_itself: bool, now: Instant) {
+    fn track_vacancy(&mut self, host: &WebHost, doubts_itself: bool, is_pair: bool, now: Instant) {
         let Some(absent_since) = self.absent_since else {
             self.vacant_since = None;
             self.was_seen_vacant = false;
@@ -205,13 +209,20 @@ impl Expectation {
         }
 
         let unnoticed = match host.check {
+            _ if !has_outlived_agent && host.has_mesh_proxy => FIRST_PROBE_WITHIN + SYN_RETRY,
             _ if !has_outlived_agent => FIRST_PROBE_WITHIN,
             Check::Unchecked => UNCHECKED_PROBE_GAP,
             Check::Http | Check::UnannouncedHttp | Check::Tcp | Check::NoEndpoint => {
                 CHECKED_PROBE_GAP
             }
         };
-        self.was_seen_vacant |= now >= vacant_since + unnoticed;
+        let may_be_own_blip = has_outlived_agent && is_pair && host.service == Service::PoweredOff;
+        let excused = if may_be_own_blip {
+            EXCUSED_SILENCE
+        } else {
+            Duration::ZERO
+        };
+        self.was_seen_vacant |= now >= vacant_since + unnoticed + excused;
     }
 
     fn update_demand(&mut self, from: &WebHost, host: &WebHost, world: &Simulation) {
@@ -278,8 +289,12 @@ impl Expectation {
         };
         let members = world.gossip(client.host).membership().members.into_values();
         let statuses: Vec<_> = members
-            .filter(|member| member.addr == Simulation::addr_of(host.index))
-            .map(|member| (member.status, world.now - member.since))
+            .filter(|member| member.name.as_str() == host.name)
+            .map(|member| {
+                let is_unreachable = world.gossip(client.host).is_unreachable(member.id);
+                let for_how_long = world.now - member.since;
+                (member.status, for_how_long, member.reach, is_unreachable)
+            })
             .collect();
         let detail = format!(
             "web-{} ({:?}) is wrong about {} ({:?}, {:?}, {statuses:?}), {:?} after the deadline",
