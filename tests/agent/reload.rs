@@ -375,7 +375,6 @@ fn new_token_applies_after_reload() {
     assert_eq!(join(OLD_TOKEN), TOKEN_REFUSED);
 }
 
-/// Only `open` accepts connections, and it never responds.
 #[test]
 fn local_address_decides_a_check_and_is_not_announced() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -394,6 +393,7 @@ fn local_address_decides_a_check_and_is_not_announced() {
     assert_eq!(own_tags(&agent)["chronik.check_specs"], Value::Null);
 }
 
+/// Only `open` accepts connections, and it never responds.
 #[test]
 fn checks_reload_with_their_endpoints() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();

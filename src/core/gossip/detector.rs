@@ -98,6 +98,12 @@ fn max_pending(context: &GossipContext<'_>) -> usize {
     }
 }
 
+fn silent_since(context: &GossipContext<'_>) -> Option<Instant> {
+    let shortest = context.timing.probe_period * SILENT_PERIODS;
+    let last_contact = context.members.last_contact()?;
+    (context.now >= last_contact + shortest).then_some(last_contact)
+}
+
 /// During a sweep, the survivors confirm suspicions directly, and most gossip would go to dead members.
 pub(super) fn has_room_for_accusation(backlog: Backlog, sweep_began: Option<Instant>) -> bool {
     sweep_began.is_none()
@@ -936,23 +942,21 @@ impl Detector {
         self.probes.record_sent(sent, members, now);
     }
 
-    /// Returns the latest period in which this node has heard from none of the live members.
+    /// Returns the latest period in which this node has heard from nobody. One that lasts counts only if there is a live
+    /// member to hear from.
     pub(super) fn last_silence(&self, context: &GossipContext<'_>) -> Option<Silence> {
-        let began = context.members.last_contact()?;
-        let is_silent = context.now >= began + context.timing.probe_period * SILENT_PERIODS;
-
-        if is_silent && context.others() > 0 {
-            return Some(Silence { began, ended: None });
+        match silent_since(context) {
+            Some(began) if context.others() > 0 => Some(Silence { began, ended: None }),
+            Some(_) | None => self.last_silence,
         }
-        self.last_silence
     }
 
     /// Notes the end of a silence, if there was one. Call it before a message is recorded as a contact.
     pub(super) fn end_silence(&mut self, context: &GossipContext<'_>) {
-        self.last_silence = self.last_silence(context).map(|silence| Silence {
-            ended: silence.ended.or(Some(context.now)),
-            ..silence
-        });
+        if let Some(began) = silent_since(context) {
+            let ended = Some(context.now);
+            self.last_silence = Some(Silence { began, ended });
+        }
     }
 
     /// Records a received SWIM message, which may acknowledge the regular probe or an extra one. Returns the round-trip

@@ -105,7 +105,7 @@ impl std::fmt::Debug for Transmit {
     }
 }
 
-/// A period of at least three probe periods in which this node has heard from none of the live members.
+/// A period of at least three probe periods in which this node has heard from nobody.
 #[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Silence {
