@@ -9,8 +9,8 @@ use std::{collections::BTreeSet, net::SocketAddr};
 use chronik_core::{
     machine::zone_of,
     membership::{MemberStatus, Reach, ReservedTag},
-    node::{EndpointName, NodeId, Role, Tags},
-    view::check_results::CheckState,
+    node::{EndpointName, Endpoints, NodeId, Role, Tags},
+    view::check_results::{CheckResults, CheckState},
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -129,7 +129,7 @@ pub(crate) enum ServiceState {
     Draining,
     /// The host's server does not work, so clients are not sent to any of its endpoints.
     Down,
-    /// The host's agent has failed or left, and no server is known to run there.
+    /// The host's agent has failed or left, and nothing shows that the service works.
     Unknown,
 }
 
@@ -243,6 +243,22 @@ impl Host {
         let mut parts = vec![agent_word(self.status)];
         parts.extend_from_slice(&self.remarks);
         parts.join(", ")
+    }
+
+    /// Shows the services that work although their agent is absent. `offered` are the endpoints in the view.
+    pub(crate) fn add_offered(&mut self, offered: &Endpoints, checks: &CheckResults) {
+        for service in &mut self.services {
+            if service.state != ServiceState::Unknown || !offered.contains_key(&service.name) {
+                continue;
+            }
+
+            service.state = if checks.contains_key(&service.name) {
+                ServiceState::Passing
+            } else {
+                ServiceState::Unchecked
+            };
+            self.remarks.push(format!("{} still offered", service.name));
+        }
     }
 
     fn unseen(voter: &VoterStatus) -> Self {

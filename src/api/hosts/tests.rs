@@ -136,6 +136,36 @@ fn services_follow_the_server_and_not_its_agent() {
 }
 
 #[test]
+fn service_without_an_agent_is_unknown_unless_it_is_still_offered() {
+    let absent = member(1, json!({"status": "failed"}));
+    let offered = absent.member.endpoints.clone();
+    let passing = CheckResults::from([("web".parse().unwrap(), CheckState::Passing)]);
+
+    for (offered, checks, state, summary) in [
+        (&Endpoints::new(), &passing, ServiceState::Unknown, "failed"),
+        (
+            &offered,
+            &passing,
+            ServiceState::Passing,
+            "failed, web still offered",
+        ),
+        (
+            &offered,
+            &CheckResults::new(),
+            ServiceState::Unchecked,
+            "failed, web still offered",
+        ),
+    ] {
+        let mut host = describe(std::slice::from_ref(&absent), &json!([]), &json!([])).remove(0);
+
+        host.add_offered(offered, checks);
+
+        assert_eq!(host.services[0].state, state);
+        assert_eq!(host.summary(), summary);
+    }
+}
+
+#[test]
 fn time_is_that_of_the_fault_or_unknown() {
     let down_since = "2026-01-02T00:00:00Z";
     let members = [member(1, json!({})), member(2, json!({"draining": true}))];

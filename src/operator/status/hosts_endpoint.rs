@@ -7,6 +7,7 @@ use axum::{
     http::{HeaderMap, Uri},
     response::Response,
 };
+use chronik_core::view::check_results;
 
 use crate::{
     api::hosts::{self, Hosts},
@@ -39,9 +40,19 @@ pub(crate) async fn get(
     let server_members = snapshot.server.iter().flat_map(|server| &server.members);
     let listed: BTreeSet<_> = server_members.filter_map(|member| member.id).collect();
 
+    let mut hosts = hosts::describe_all(members, &status, &listed);
+    for host in &mut hosts {
+        if let Some(id) = host.id
+            && let Some(usable) = snapshot.view.member(id)
+            && let Some(member) = snapshot.membership.members.get(&id)
+        {
+            host.add_offered(&usable.endpoints, &check_results::results_of(member));
+        }
+    }
+
     let body = json(&Hosts {
         complete: snapshot.view.is_complete(),
-        hosts: hosts::describe_all(members, &status, &listed),
+        hosts,
     });
     Ok(IndexedResponse::with_content_etag(snapshot.membership.index, body).to_response(&headers))
 }
