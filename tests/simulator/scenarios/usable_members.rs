@@ -84,6 +84,14 @@ fn answers_are_true_among_random_events_in_a_fleet_of_sixty() {
     check_random_events(&[60], 20);
 }
 
+/// In this run, a probe of the wrong address is still pending when the agent returns at the right one.
+#[test]
+fn verdict_on_an_old_address_does_not_apply_to_the_new_one() {
+    let outcome = run_random_events(60, 575);
+
+    assert!(outcome.is_ok(), "{outcome:?}");
+}
+
 /// The survivor still lists the old agents as alive, so the lists disagree about members whose addresses answer.
 #[test]
 fn new_agents_at_the_addresses_of_dead_ones_cause_no_storm() {
@@ -199,12 +207,7 @@ fn check_random_events(sizes: &[usize], usual_seeds: u64) {
     let mut failures = Vec::new();
     for seed in seed_count::selected("VIEW_SEEDS", usual_seeds) {
         for &size in sizes {
-            let mut fleet = ServiceFleet::start(size, seed, None);
-            let events = [(); EVENTS_PER_SEED].map(|()| *EVENTS.choose(fleet.rng()).unwrap());
-
-            let names = events.map(|(name, _)| name);
-            eprintln!("{size} hosts, seed {seed}: {names:?}");
-            if let Err(violation) = run_events(&mut fleet, &events) {
+            if let Err(violation) = run_random_events(size, seed) {
                 eprintln!("{violation:?}");
                 failures.push(format!("{size} hosts, seed {seed}: {violation:?}"));
             }
@@ -212,6 +215,15 @@ fn check_random_events(sizes: &[usize], usual_seeds: u64) {
     }
 
     assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+fn run_random_events(size: usize, seed: u64) -> Outcome {
+    let mut fleet = ServiceFleet::start(size, seed, None);
+    let events = [(); EVENTS_PER_SEED].map(|()| *EVENTS.choose(fleet.rng()).unwrap());
+
+    let names = events.map(|(name, _)| name);
+    eprintln!("{size} hosts, seed {seed}: {names:?}");
+    run_events(&mut fleet, &events)
 }
 
 /// Each event ends by restoring all hosts.

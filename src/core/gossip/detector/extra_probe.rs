@@ -306,7 +306,9 @@ impl ExtraProbes {
                     // The members that were asked to help answer within this time, unless this node is cut off.
                     let asked_at = sent_at + context.timing.probe_rtt;
                     let is_connected = context.members.last_contact() > Some(asked_at);
-                    return is_connected.then_some(ProbeFailure::Address(target));
+                    let current_addr = context.members.peer(&id).map(|peer| peer.addr());
+                    let has_moved = current_addr != Some(target.addr());
+                    return (is_connected && !has_moved).then_some(ProbeFailure::Address(target));
                 }
 
                 let report = self.suspicion_of(&target, Evidence::Silent, context)?;
