@@ -217,10 +217,7 @@ pub(crate) struct LoopChannels {
     pub(crate) seed_poll_requested: watch::Sender<Option<Instant>>,
     /// This run's start timestamp, once a peer has refused it as too far in the future.
     pub(crate) refused_epoch: watch::Sender<Option<chronik_core::node::Epoch>>,
-    /// The seeds that have led to an agent with another address, as a load balancer does.
-    pub(crate) alias_seeds: watch::Sender<BTreeSet<SocketAddr>>,
-    /// The address of the host, once it appears that a container bridge hides the advertised one.
-    pub(crate) outer_address: watch::Sender<Option<SocketAddr>>,
+    pub(crate) addresses: AddressChannels,
     /// The checks of `--endpoint-check` and their results, which the event loop announces.
     pub(crate) endpoint_checks: watch::Sender<crate::services::own_checks::OwnChecks>,
     /// The addresses of the hosts that this agent's endpoints name.
@@ -240,6 +237,15 @@ pub(crate) struct LoopChannels {
     pub(crate) is_retiring: watch::Sender<bool>,
     /// The progress of `clone detach`, which the event loop announces.
     pub(crate) detach: watch::Sender<Option<&'static str>>,
+}
+
+/// What the event loop has learned about the addresses that may lead to this agent.
+#[derive(Debug, Default)]
+pub(crate) struct AddressChannels {
+    /// The seeds that have led to an agent with another address, as a load balancer does.
+    pub(crate) alias_seeds: watch::Sender<BTreeSet<SocketAddr>>,
+    /// The address of the host, once it appears that a container bridge hides the advertised one.
+    pub(crate) outer_address: watch::Sender<Option<SocketAddr>>,
 }
 
 /// A cheaply cloneable handle for querying and controlling a running agent.

@@ -103,7 +103,7 @@ async fn wait_for_ip(ip: IpAddr, bound: SocketAddr) -> Advertised {
 /// address is confirmed, or may have entered a cluster's configuration.
 pub(crate) async fn wait_for_seed_address(handle: &Handle) -> Advertised {
     let mut snapshots = handle.subscribe();
-    let mut aliases = handle.channels.alias_seeds.subscribe();
+    let mut aliases = handle.channels.addresses.alias_seeds.subscribe();
     let mut checked_seeds = Vec::new();
     let mut checked_members = Vec::new();
 
@@ -152,7 +152,7 @@ pub(crate) async fn wait_for_seed_address(handle: &Handle) -> Advertised {
 
 /// Waits until the event loop has found the address of the host behind a container bridge, and returns it.
 pub(crate) async fn wait_for_outer_address(handle: &Handle) -> SocketAddr {
-    let mut found = handle.channels.outer_address.subscribe();
+    let mut found = handle.channels.addresses.outer_address.subscribe();
     loop {
         if let Some(addr) = *found.borrow_and_update() {
             return addr;

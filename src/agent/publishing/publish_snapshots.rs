@@ -220,8 +220,11 @@ impl Publisher {
         }
 
         let alias_seeds = gossip.alias_seeds();
-        if *self.channels.alias_seeds.borrow() != alias_seeds {
-            self.channels.alias_seeds.send_replace(alias_seeds);
+        if *self.channels.addresses.alias_seeds.borrow() != alias_seeds {
+            self.channels
+                .addresses
+                .alias_seeds
+                .send_replace(alias_seeds);
         }
     }
 
@@ -238,7 +241,10 @@ impl Publisher {
         self.operator
             .set_unreached(verdict == BridgeVerdict::Unreached);
         if let BridgeVerdict::Move(addr) = verdict {
-            self.channels.outer_address.send_replace(Some(addr));
+            self.channels
+                .addresses
+                .outer_address
+                .send_replace(Some(addr));
         }
         is_pending || verdict == BridgeVerdict::Unverified
     }

@@ -97,8 +97,6 @@ pub(super) struct GossipComponents {
     pub(super) actions: ActionQueue,
     pub(super) timing: Timing,
     pub(super) phase: GossipPhase,
-    /// True once a member has answered the request with this node's last record.
-    pub(super) has_handed_over: bool,
     /// Events for the caller.
     pub(super) events: VecDeque<Event>,
 }
@@ -109,9 +107,22 @@ pub(super) enum GossipPhase {
     /// The node is gossiping normally.
     Running,
     /// The node has announced that it is leaving, and no incoming message may make it rejoin.
-    Leaving,
+    Leaving {
+        /// True once a member has answered the request with this node's last record.
+        has_handed_over: bool,
+    },
     /// The node has stopped gossiping because an older process uses the same node id.
     Duplicate,
+}
+
+impl GossipPhase {
+    pub(super) const HANDED_OVER: Self = Self::Leaving {
+        has_handed_over: true,
+    };
+
+    pub(super) fn is_leaving(self) -> bool {
+        matches!(self, Self::Leaving { .. })
+    }
 }
 
 impl GossipComponents {

@@ -262,7 +262,7 @@ impl Gossip {
 
         let context = gossip_context!(self.parts, now);
         let comparison = self.parts.anti_entropy.comparison();
-        if comparison.compare(digest, can_sync, &context) {
+        if comparison.compare(digest, to, can_sync, &context) {
             self.run_actions([Action::sync(to)], now);
         }
     }
@@ -403,7 +403,7 @@ impl Gossip {
         let is_fetch = matches!(request, Some(Request::SyncEntries(..)));
         let reply = if is_challenge || self.parts.phase == GossipPhase::Running {
             self.answer_request(from, request, origin, now)
-        } else if self.parts.phase == GossipPhase::Leaving && is_fetch {
+        } else if self.parts.phase.is_leaving() && is_fetch {
             // The peer fetches the last record, which this node has announced.
             Some(Reply::State(self.parts.last_state().encode()))
         } else {
@@ -743,13 +743,18 @@ impl Gossip {
             }
             DialPurpose::SyncEntries | DialPurpose::SyncDigest => {
                 if outcome.is_err() {
-                    self.parts.anti_entropy.comparison().handle_failed_sync();
+                    self.parts
+                        .anti_entropy
+                        .comparison()
+                        .handle_failed_sync(to, now);
                 }
             }
             // A peer that refuses or declines is stopping too, so waiting would only delay a shutdown of all.
             DialPurpose::Handover => {
                 let is_silent = matches!(ended.failure, Some(DialError::Unreached(_)));
-                self.parts.has_handed_over |= was_dialled && !is_silent;
+                if was_dialled && !is_silent && self.parts.phase.is_leaving() {
+                    self.parts.phase = GossipPhase::HANDED_OVER;
+                }
             }
             // Gossip does not track the outcome of the first two, and the last two have been handled above.
             DialPurpose::Exchange
@@ -1144,7 +1149,8 @@ impl Gossip {
         match event {
             TimerEvent::Swim(timer) => self.run_swim_timer(timer, &mut out, now),
             TimerEvent::LeaveRound(round) => {
-                leave::run_round(round, parts.has_handed_over, &context, rng, &mut out);
+                let has_handed_over = parts.phase == GossipPhase::HANDED_OVER;
+                leave::run_round(round, has_handed_over, &context, rng, &mut out);
             }
             TimerEvent::DuplicateCheck => self.check_duplicate(now),
             TimerEvent::FailDroppedDials => {
@@ -1246,7 +1252,7 @@ impl Gossip {
 
     /// Challenges the known duplicate of this node again, and schedules the next check.
     fn check_duplicate(&mut self, now: Instant) {
-        if self.parts.phase == GossipPhase::Leaving {
+        if self.parts.phase.is_leaving() {
             return;
         }
         let Some(duplicate_addr) = self.parts.local_key.duplicates.addr() else {
@@ -1326,7 +1332,9 @@ impl Gossip {
 
         // A delayed metadata change is gossiped now, because its timer is ignored while leaving.
         self.parts.announce_waiting_change(now);
-        self.parts.phase = GossipPhase::Leaving;
+        self.parts.phase = GossipPhase::Leaving {
+            has_handed_over: false,
+        };
 
         // A queued state exchange would make this node rejoin.
         self.parts.link.dials().drop_all();

@@ -105,7 +105,6 @@ impl Settings {
             actions: ActionQueue::default(),
             timing,
             phase: GossipPhase::Running,
-            has_handed_over: false,
             events: VecDeque::new(),
         });
         (components, metadata)

@@ -424,7 +424,7 @@ impl GossipComponents {
     /// Returns this node's own membership status.
     pub(crate) fn own_status(&self) -> MemberStatus {
         match self.phase {
-            GossipPhase::Leaving => MemberStatus::Left,
+            GossipPhase::Leaving { .. } => MemberStatus::Left,
             GossipPhase::Running | GossipPhase::Duplicate => MemberStatus::Alive,
         }
     }

@@ -5,6 +5,7 @@
 
 use std::{
     collections::VecDeque,
+    net::SocketAddr,
     time::{Duration, Instant},
 };
 
@@ -103,6 +104,17 @@ enum Difference {
     Departed(u16),
 }
 
+/// The last sync that a difference has caused.
+#[derive(Debug, Clone, Copy)]
+struct Attempt {
+    difference: Difference,
+    peer: SocketAddr,
+    /// The time from which to try again, if the sync has failed.
+    retry_at: Option<Instant>,
+    /// The wait after a failure. It doubles each time, because a firewall may block TCP.
+    retry_wait: Duration,
+}
+
 /// Compares the digests in pings with this node's, and decides when to sync.
 #[derive(Debug, Default)]
 pub(crate) struct DigestComparison {
@@ -112,7 +124,8 @@ pub(crate) struct DigestComparison {
     last_change: Option<(EntryHash, Instant)>,
     /// The latest differences that have caused no sync, each with the time at which it was first seen.
     recent: VecDeque<(Difference, Instant)>,
-    synced: VecDeque<Difference>,
+    /// The differences that have caused a sync, the latest first.
+    attempts: VecDeque<Attempt>,
     for_active: SyncBudget,
     for_departed: SyncBudget,
     /// The last time at which a peer had the same active members.
@@ -163,6 +176,7 @@ impl DigestComparison {
     pub(crate) fn compare(
         &mut self,
         theirs: ProbeDigest,
+        peer: SocketAddr,
         can_sync: bool,
         context: &GossipContext<'_>,
     ) -> bool {
@@ -173,7 +187,12 @@ impl DigestComparison {
         let Some(difference) = ours.difference(theirs) else {
             return false;
         };
-        if self.synced.contains(&difference) {
+        let earlier = self
+            .attempts
+            .iter()
+            .find(|it| it.difference == difference)
+            .copied();
+        if earlier.is_some_and(|attempt| attempt.retry_at.is_none_or(|at| context.now < at)) {
             return false;
         }
 
@@ -184,14 +203,23 @@ impl DigestComparison {
             return false;
         }
 
-        self.synced.truncate(MAX_SYNCED - 1);
-        self.synced.push_front(difference);
+        let retry_wait = earlier.map_or(context.timing.gossip_period, |it| it.retry_wait * 2);
+        self.attempts.retain(|it| it.difference != difference);
+        self.attempts.truncate(MAX_SYNCED - 1);
+        self.attempts.push_front(Attempt {
+            difference,
+            peer,
+            retry_at: None,
+            retry_wait: retry_wait.min(context.timing.compare_period),
+        });
         true
     }
 
-    /// Lets the latest difference cause another sync, because one has failed.
-    pub(crate) fn handle_failed_sync(&mut self) {
-        self.synced.pop_front();
+    /// Lets the difference from `peer` cause another sync, because one with that peer has failed.
+    pub(crate) fn handle_failed_sync(&mut self, peer: SocketAddr, now: Instant) {
+        if let Some(attempt) = self.attempts.iter_mut().find(|it| it.peer == peer) {
+            attempt.retry_at = Some(now + attempt.retry_wait);
+        }
     }
 
     /// Returns true if a ping has recently shown the same active members. Pings of earlier releases never do.
@@ -249,7 +277,10 @@ impl SyncBudget {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::gossip::{fixture::ClusterFixture, net::anti_amplification::is_echo_or_cookie};
+    use crate::gossip::{
+        fixture::{ClusterFixture, peer},
+        net::anti_amplification::is_echo_or_cookie,
+    };
 
     const SETTLE_TIME: Duration = Duration::from_millis(400);
 
@@ -271,14 +302,20 @@ mod tests {
 
     #[test]
     fn difference_of_settled_tables_causes_one_sync_unless_that_fails() {
-        let (view, mut comparison, mut theirs) = settled();
+        let (mut view, mut comparison, mut theirs) = settled();
         theirs.active ^= 1;
 
-        assert!(comparison.compare(theirs, true, &view.context()));
-        assert!(!comparison.compare(theirs, true, &view.context()));
+        assert!(comparison.compare(theirs, peer(2).addr(), true, &view.context()));
+        assert!(!comparison.compare(theirs, peer(2).addr(), true, &view.context()));
 
-        comparison.handle_failed_sync();
-        assert!(comparison.compare(theirs, true, &view.context()));
+        for wait_ms in [100, 200, 400] {
+            comparison.handle_failed_sync(peer(2).addr(), view.now);
+            view.advance(Duration::from_millis(wait_ms - 1));
+            assert!(!comparison.compare(theirs, peer(2).addr(), true, &view.context()));
+
+            view.advance(Duration::from_millis(1));
+            assert!(comparison.compare(theirs, peer(2).addr(), true, &view.context()));
+        }
     }
 
     #[test]
@@ -291,12 +328,12 @@ mod tests {
                 active: theirs.active ^ change,
                 ..theirs
             };
-            assert!(!comparison.compare(changed, true, &view.context()));
+            assert!(!comparison.compare(changed, peer(2).addr(), true, &view.context()));
             view.advance(SETTLE_TIME);
         }
 
         theirs.active ^= 1;
-        assert!(comparison.compare(theirs, true, &view.context()));
+        assert!(comparison.compare(theirs, peer(2).addr(), true, &view.context()));
     }
 
     #[test]
@@ -306,13 +343,13 @@ mod tests {
         let mut syncs = 0;
         for departed in 1..=20 {
             theirs.departed = departed << 1;
-            syncs += u32::from(comparison.compare(theirs, true, &view.context()));
+            syncs += u32::from(comparison.compare(theirs, peer(2).addr(), true, &view.context()));
         }
         assert_eq!(syncs, BURST);
         assert!(comparison.has_recent_match(&view.context()));
 
         theirs.active ^= 1;
-        assert!(comparison.compare(theirs, true, &view.context()));
+        assert!(comparison.compare(theirs, peer(2).addr(), true, &view.context()));
     }
 
     /// Returns a cluster at rest, and this node's digest of it.
