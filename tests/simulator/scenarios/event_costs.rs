@@ -64,8 +64,8 @@ fn measure(fleet: &mut Fleet, action: impl FnOnce(&mut Fleet)) -> (EventCost, Du
 }
 
 /// Prints and returns the cost of each of the `EVENTS`. The processor time includes idle work, and is not checked.
-fn costs_among(size: u32) -> Vec<EventCost> {
-    let mut fleet = Fleet::grow_to(size, 0);
+fn costs_among(size: u32, seed: u64) -> Vec<EventCost> {
+    let mut fleet = Fleet::grow_to(size, seed);
     fleet.world.run_for(10 * SECOND);
     let (idle, idle_time) = measure(&mut fleet, |fleet| fleet.world.run_for(10 * SECOND));
     eprintln!("{size} members, at rest: {MEASURES:?} {idle:?} in {idle_time:.1?}");
@@ -95,6 +95,23 @@ fn costs_among(size: u32) -> Vec<EventCost> {
     costs
 }
 
+/// Returns the mean of several runs. When few hosts restart, chance decides how many of them choose the same seed.
+fn mean_costs_among(size: u32, runs: u64) -> Vec<EventCost> {
+    let all = Vec::from_iter((0..runs).map(|seed| costs_among(size, seed)));
+
+    let mut means = Vec::new();
+    for event in 0..EVENTS.len() {
+        let of_event = || all.iter().map(|costs| &costs[event]);
+        let mut cost = EventCost::default();
+        for index in 0..MEASURES.len() {
+            cost.mean[index] = of_event().map(|it| it.mean[index]).sum::<u64>() / runs;
+            cost.busiest[index] = of_event().map(|it| it.busiest[index]).sum::<u64>() / runs;
+        }
+        means.push(cost);
+    }
+    means
+}
+
 /// Returns the cost of the copies of the table that the busiest member sends or receives, one for each host that starts
 /// or rejoins. The three seeds share those of a rolling restart.
 fn exempt_cost(event: FleetEvent, size: u64) -> Cost {
@@ -113,9 +130,9 @@ fn exempt_cost(event: FleetEvent, size: u64) -> Cost {
 
 /// A change to one member may cost twice as much in the large fleet, and a change to a share of them one and a half
 /// times the ratio of the sizes.
-fn assert_costs_scale(small_size: u32, large_size: u32) {
-    let small = costs_among(small_size);
-    let large = costs_among(large_size);
+fn assert_costs_scale(small_size: u32, large_size: u32, runs: u64) {
+    let small = mean_costs_among(small_size, runs);
+    let large = mean_costs_among(large_size, runs);
 
     let mut excesses = Vec::new();
     for ((event, small), large) in EVENTS.into_iter().zip(small).zip(large) {
@@ -142,13 +159,13 @@ fn assert_costs_scale(small_size: u32, large_size: u32) {
 
 #[test]
 fn costs_scale_from_50_to_200_members() {
-    assert_costs_scale(50, 200);
+    assert_costs_scale(50, 200, 4);
 }
 
 #[test]
 #[ignore = "takes minutes"]
 fn costs_scale_from_100_to_1000_members() {
-    assert_costs_scale(100, 1_000);
+    assert_costs_scale(100, 1_000, 1);
 }
 
 #[test]
