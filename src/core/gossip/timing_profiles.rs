@@ -116,20 +116,21 @@ impl Timing {
     }
 }
 
-/// Returns how many times each node retransmits a rumour in a cluster of `size` nodes: `1.5 ln N`, plus three to allow for
+/// Returns how many times each node retransmits a rumour in a cluster of `size` nodes: `2 ln N`, plus five to allow for
 /// packet loss. The size is taken to be at least 30, in case the cluster grows while the rumour is queued.
 ///
-/// A rumour sent `x` times misses a given node with probability about `e^-x`. So at most one rumour in 100 misses any
-/// node, which the digests in pings then reveal. The SWIM engine's default count leaves 6 of 1,000 nodes unaware of each.
+/// A rumour sent `x` times misses a given node with probability about `e^-x`. The SWIM engine's default count is too
+/// low: it leaves 6 of 1,000 nodes unaware of a join. Digests do not allow a lower count, because they do not reveal a
+/// missed refutation. Across a broken link, that would get a healthy member declared failed.
 pub(super) fn transmissions(size: usize) -> NonZeroU8 {
     let size = f64::from(u32::try_from(size.max(30)).unwrap_or(u32::MAX));
-    // At most 1.5 ln 2^32 + 3 = 37.
+    // At most 2 ln 2^32 + 5 = 50.
     #[expect(
         clippy::cast_possible_truncation,
         clippy::cast_sign_loss,
-        reason = "between 9 and 37"
+        reason = "between 12 and 50"
     )]
-    let count = (1.5 * size.ln() + 3.0).ceil() as u8;
+    let count = (2.0 * size.ln() + 5.0).ceil() as u8;
     NonZeroU8::new(count).unwrap_or(NonZeroU8::MIN)
 }
 
@@ -137,10 +138,10 @@ pub(super) fn transmissions(size: usize) -> NonZeroU8 {
 mod tests {
     use super::*;
 
-    /// A rumour is sent `1.5 ln N + 3` times, rounded up, where N is the cluster size but at least 30.
+    /// A rumour is sent `2 ln N + 5` times, rounded up, where N is the cluster size but at least 30.
     #[test]
     fn retransmissions_grow_with_cluster_size() {
-        for (cluster_size, expected) in [(1, 9), (3, 9), (10, 9), (100, 10), (1_000, 14)] {
+        for (cluster_size, expected) in [(1, 12), (3, 12), (10, 12), (100, 15), (1_000, 19)] {
             assert_eq!(
                 transmissions(cluster_size).get(),
                 expected,

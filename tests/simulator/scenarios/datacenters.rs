@@ -187,14 +187,15 @@ fn lossy_links_cause_no_false_failure_in_half_an_hour() {
 #[test]
 fn one_broken_link_causes_no_failure_while_a_third_datacenter_reaches_both() {
     for size in [1, 3] {
-        let datacenters = 3;
-        let seed = 0;
-        let (mut world, sites) = settled_datacenters(datacenters, size, seed);
+        for seed in 0..4 {
+            let datacenters = 3;
+            let (mut world, sites) = settled_datacenters(datacenters, size, seed);
 
-        world.cut(&sites[0], &sites[1]);
-        world.run_for(300 * SECOND);
+            world.cut(&sites[0], &sites[1]);
+            world.run_for(300 * SECOND);
 
-        assert_eq!(failures(&world), 0, "{size} per datacenter");
+            assert_eq!(failures(&world), 0, "{size} per datacenter, seed {seed}");
+        }
     }
 }
 

@@ -26,7 +26,7 @@ use crate::{
 /// anti-entropy sync. Without a limit, each of 10,000 nodes that join at once would gossip about the others for half an
 /// hour.
 ///
-/// A full queue drains in two to three seconds with the `lan` profile: each rumour is sent 9 to 17 times, at 30
+/// A full queue drains in three to five seconds with the `lan` profile: each rumour is sent 12 to 24 times, at 30
 /// datagrams a second, and a datagram holds 33 membership updates or five signed metadata items.
 const FULL_BACKLOG: Backlog = Backlog {
     updates: 128,
