@@ -36,6 +36,8 @@ pub(super) struct Situation {
     pub(super) is_alone: bool,
     /// The last time at which this agent heard from nobody, so that gossip's `alive` meant nothing.
     pub(super) deaf_at: Option<Instant>,
+    /// This agent's last silence, unless the absence of the other agents explains it.
+    pub(super) possible_blip: Option<Silence>,
     pub(super) probes_services: bool,
     pub(super) min_probe_interval: Duration,
     pub(super) now: Instant,
@@ -66,10 +68,12 @@ pub(super) struct Host {
     /// `None` while the agent is alive, or if this agent does not probe it.
     pub(super) absence: Option<Box<Absence>>,
     hold_renewed_at: Option<Instant>,
+    /// The time at which this agent learned of the current run of the member's agent.
+    pub(super) run_seen_at: Instant,
 }
 
 impl Host {
-    pub(super) fn new(member: &Member, is_remembered: bool) -> Self {
+    pub(super) fn new(member: &Member, is_remembered: bool, now: Instant) -> Self {
         Self {
             member: member.clone(),
             announced: describe(member),
@@ -87,10 +91,11 @@ impl Host {
             absent_since: None,
             absence: None,
             hold_renewed_at: None,
+            run_seen_at: now,
         }
     }
 
-    pub(super) fn handle_member(&mut self, member: &Member) {
+    pub(super) fn handle_member(&mut self, member: &Member, now: Instant) {
         if self.member == *member {
             return;
         }
@@ -99,6 +104,7 @@ impl Host {
         self.is_familiar |= member.status.is_active();
         self.has_proven_address &= member.addr == before.addr;
         if member.epoch != before.epoch {
+            self.run_seen_at = now;
             self.end_absence();
         }
 
@@ -146,8 +152,8 @@ impl Host {
             self.hold_renewed_at = Some(now);
         }
 
-        if inputs
-            .last_silence
+        if situation
+            .possible_blip
             .is_some_and(|silence| self.was_first_probed_in(silence))
         {
             self.absence = None;

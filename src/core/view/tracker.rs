@@ -15,7 +15,11 @@ use super::{
     probe::{Probe, ProbeId, ProbeOutcome},
     usable::{Completeness, View},
 };
-use crate::{membership::MemberStatus, node::NodeId};
+use crate::{
+    gossip::Silence,
+    membership::{Member, MemberStatus},
+    node::NodeId,
+};
 
 /// With more live members, only agents that have clients probe, so that a service is not flooded when its agent restarts.
 const SMALL_FLEET: usize = 16;
@@ -153,6 +157,16 @@ impl ViewTracker {
         self.next_probe = earlier(self.next_probe, absence.next_probe());
     }
 
+    /// Returns true if only agents that have started during `silence` are live, so that it was no fault of the network.
+    fn was_left_alone(&self, inputs: &ViewInputs<'_>, silence: Silence) -> bool {
+        let mut others = inputs.others().peekable();
+        let has_just_started = |member: &Member| {
+            let host = self.hosts.get(&member.id);
+            host.is_some_and(|host| host.run_seen_at > silence.began)
+        };
+        others.peek().is_some() && others.all(has_just_started)
+    }
+
     fn is_cut_off(&self) -> bool {
         self.current.completeness == Completeness::CutOff
     }
@@ -168,9 +182,9 @@ impl ViewTracker {
         let members = &inputs.membership.members;
         for member in members.values() {
             if let Some(host) = self.hosts.get_mut(&member.id) {
-                host.handle_member(member);
+                host.handle_member(member, now);
             } else {
-                let host = Host::new(member, self.rule.remembers(member));
+                let host = Host::new(member, self.rule.remembers(member), now);
                 self.hosts.insert(member.id, host);
             }
         }
@@ -204,6 +218,9 @@ impl ViewTracker {
             is_cut_off: self.is_cut_off(),
             is_alone: live_members == 1,
             deaf_at: self.deaf_at,
+            possible_blip: inputs
+                .last_silence
+                .filter(|silence| !self.was_left_alone(inputs, *silence)),
             probes_services: inputs.has_clients || live_members <= SMALL_FLEET,
             min_probe_interval: PROBE_INTERVAL_PER_MEMBER
                 * u32::try_from(live_members).unwrap_or(u32::MAX),

@@ -92,6 +92,14 @@ fn verdict_on_an_old_address_does_not_apply_to_the_new_one() {
     assert!(outcome.is_ok(), "{outcome:?}");
 }
 
+/// In this run, an agent hears nobody while its only peer restarts, and another server takes a dead host's address.
+#[test]
+fn restart_of_the_only_peer_does_not_excuse_a_vacant_address() {
+    let outcome = run_random_events(3, 302);
+
+    assert!(outcome.is_ok(), "{outcome:?}");
+}
+
 /// The survivor still lists the old agents as alive, so the lists disagree about members whose addresses answer.
 #[test]
 fn new_agents_at_the_addresses_of_dead_ones_cause_no_storm() {

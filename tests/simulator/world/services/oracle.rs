@@ -107,7 +107,9 @@ impl Oracle {
                 expectation.track_vacancy(host, doubts_itself, hosts.len() == 2, world.now);
                 expectation.update_demand(from, host, world);
                 // Without gossip, an agent has no way to test a member that has no endpoint.
-                if has_lost_gossip && host.check == Check::NoEndpoint {
+                // Behind a proxy, a crashed agent looks like one whose gossip is lost.
+                let may_have_lost_gossip = from.is_gossip_proxied && doubts_itself;
+                if (has_lost_gossip || may_have_lost_gossip) && host.check == Check::NoEndpoint {
                     expectation.demand = None;
                 }
 
