@@ -746,6 +746,11 @@ impl Launcher<'_, '_, '_> {
         let server = &opened.server;
         let verdict = &round.verdict;
 
+        // The checks read the secret file as it is now, so the server must not start with an earlier content.
+        if server.has_outdated_secret() {
+            return Ok(Next::Reopen);
+        }
+
         // The request for a recovery may have arrived after this round's check of the tasks, so check them again.
         if decision.response.recover
             && verdict.has_recovery_tasks()

@@ -50,7 +50,11 @@ pub(super) struct Location {
     settings: NewerSettings,
     configuration: ServerConfigArgs,
     driver: Option<Box<dyn Driver>>,
+    driver_values: Option<DriverValues>,
 }
+
+/// The template variables that a driver reads from the agent's secret file.
+type DriverValues = Vec<(&'static str, String)>;
 
 /// A server whose volumes were mounted when it was opened.
 pub(super) struct LocalServer {
@@ -61,6 +65,8 @@ pub(super) struct LocalServer {
     pub(super) configuration: ServerConfigArgs,
     pub(super) command: Vec<OsString>,
     pub(super) start_guard: Option<Arc<dyn StartGuard>>,
+    /// The values in `configuration`; `None` if it has none from a driver.
+    driver_values: Option<DriverValues>,
 }
 
 /// Replaces the agent's paths for automatic TLS with those that this process can read.
@@ -116,11 +122,12 @@ impl Location {
         let driver = flag.map(|flag| flag.driver(&Endpoints::new(), &tls_files(&info), None));
         let kind = driver.as_ref().map(|driver| driver.kind());
 
+        let driver_values = match &driver {
+            Some(driver) if uses_defaults => Some(driver.values()?),
+            Some(_) | None => None,
+        };
         if uses_defaults {
-            let mut values = match &driver {
-                Some(driver) => driver.values()?,
-                None => Vec::new(),
-            };
+            let mut values = driver_values.clone().unwrap_or_default();
             let requires_tls = has_managed_tls && has_auto_tls && !settings.tls.allows_plain;
             if requires_tls {
                 // A restore reads this variable for the scheme of the new member's peer URL.
@@ -155,6 +162,7 @@ impl Location {
             settings,
             configuration,
             driver,
+            driver_values,
         })
     }
 
@@ -187,6 +195,7 @@ impl Location {
             settings,
             configuration,
             driver,
+            driver_values,
         } = self;
         let data = match driver {
             Some(driver) if driver.kind().facts().data.is_some() => {
@@ -213,6 +222,7 @@ impl Location {
             configuration,
             command: command.to_vec(),
             start_guard,
+            driver_values,
         })
     }
 }
@@ -221,6 +231,16 @@ impl LocalServer {
     /// Returns the agent's `--server`.
     pub(super) fn flag(&self) -> Option<ServerFlag> {
         server_flag(&self.info)
+    }
+
+    /// Returns true if the agent's secret file has changed, or become unreadable, since the server was opened.
+    pub(super) fn has_outdated_secret(&self) -> bool {
+        let Some((flag, known)) = self.flag().zip(self.driver_values.as_ref()) else {
+            return false;
+        };
+
+        let driver = flag.driver(&Endpoints::new(), &self.tls_files(), None);
+        !driver.values().is_ok_and(|values| values == *known)
     }
 
     pub(super) fn managed_tls(&self) -> Option<Arc<dyn ManagedTls>> {

@@ -3,16 +3,17 @@
 
 use std::{
     convert::Infallible,
-    ffi::OsString,
+    ffi::{OsStr, OsString},
     io::{self, Write as _},
     os::{
         linux::net::SocketAddrExt as _,
         unix::{
+            ffi::OsStrExt as _,
             net,
             process::{CommandExt as _, ExitStatusExt as _},
         },
     },
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::{Command, ExitStatus},
     sync::Arc,
     time::Duration,
@@ -23,6 +24,7 @@ use chronik_rules::disaster_recovery::Shutdown;
 use futures_util::future::{BoxFuture, select_all};
 use rustix::{
     fs::{Access, access},
+    param::linux_execfn,
     process::{Pid, Signal, getpid, getppid, kill_process, set_parent_process_death_signal},
 };
 use tokio::{
@@ -287,15 +289,14 @@ impl Server {
             }
         }
 
-        let mut command = this_program();
-        command.args(std::env::args_os().skip(1));
+        let mut variables = Vec::new();
         if is_bad_start {
-            command.env(BAD_STARTS, (bad_starts + 1).to_string());
+            variables.push((BAD_STARTS, (bad_starts + 1).to_string()));
         }
         if let Some(purpose) = turn_purpose {
-            command.env(RESTARTED_FOR, purpose);
+            variables.push((RESTARTED_FOR, purpose));
         }
-        Err(command.exec())
+        Err(exec_again(&variables, output))
     }
 
     /// Passes on `signal`, and repeats `work` until the server has exited.
@@ -502,6 +503,27 @@ fn check_program(server: &Command) -> io::Result<()> {
     } else {
         Ok(check(PathBuf::new())?)
     }
+}
+
+/// Replaces this process with a new `exec` that has these further `variables`. It runs the program that is now installed
+/// at the path of this one, so that a restart of the server completes an upgrade.
+fn exec_again(variables: &[(&str, String)], output: &mut Output<'_>) -> io::Error {
+    let exec = |mut command: Command| {
+        command.args(std::env::args_os().skip(1));
+        command.envs(variables.iter().cloned()).exec()
+    };
+
+    // The kernel has kept the path as it was given, so a changed symbolic link counts too.
+    let installed = Path::new(".").join(OsStr::from_bytes(linux_execfn().to_bytes()));
+    let error = exec(Command::new(&installed));
+
+    writeln!(
+        output.err,
+        "chronik-agent: warning: cannot run {}, so this `exec` keeps its version: {error}",
+        installed.display()
+    )
+    .ok();
+    exec(this_program())
 }
 
 fn this_program() -> Command {
