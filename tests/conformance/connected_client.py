@@ -1,7 +1,7 @@
 """An application that stays connected to etcd: two processes of etcd's Go client, which log in with a password.
 
 `etcdctl watch --interactive` holds the watch. `etcdctl make-mirror` writes, by copying each key that the test puts into
-a separate etcd. Neither is ever restarted. They reach the voters through a load balancer, as clients.md advises.
+a separate etcd. Only `restart` restarts them. They reach the voters through a load balancer, as clients.md advises.
 """
 
 import base64
@@ -100,10 +100,7 @@ class ConnectedClient:
         self.endpoint = f"{cluster.kind.scheme}://{balancer.address}"
 
         self.start_feed()
-        self.writer = self.start_writer()
-        self.watcher = self.start_watcher()
-        self.watch(eventually(self.status)["header"]["revision"] + 1)
-        self.check()
+        self.connect()
 
     def check(self) -> list[str]:
         """Asserts that the client writes, and that its watch misses none of that. Returns the watch's new errors."""
@@ -121,6 +118,24 @@ class ConnectedClient:
 
         self.index = eventually(self.status)["raftIndex"]
         return self.interruptions[known:]
+
+    def restart(self) -> None:
+        for process in (self.writer, self.watcher):
+            process.kill()
+            process.wait()
+        eventually(lambda: self.assert_feed_has_watchers(0))
+
+        self.interruptions.clear()
+        self.connect()
+
+    def connect(self) -> None:
+        self.writer = self.start_writer()
+        self.watcher = self.start_watcher()
+        self.watch(eventually(self.status)["header"]["revision"] + 1)
+        self.check()
+
+    def assert_feed_has_watchers(self, count: int) -> None:
+        assert f"\netcd_debugging_mvcc_watcher_total {count}\n" in shell(f"curl -sSf -m 20 {FEED}/metrics")
 
     def assert_written(self, key: str) -> None:
         self.require_running()
@@ -186,7 +201,7 @@ class ConnectedClient:
         writer = self.start("writer", command)
 
         # Before its watch of the feed has begun, it would copy only a key's last version.
-        eventually(lambda: "\netcd_debugging_mvcc_watcher_total 1\n" in shell(f"curl -sSf -m 20 {FEED}/metrics"))
+        eventually(lambda: self.assert_feed_has_watchers(1))
         return writer
 
     def start_watcher(self) -> subprocess.Popen:

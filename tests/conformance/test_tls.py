@@ -123,6 +123,30 @@ def test_ca_is_rotated_under_writes(new_cluster, version):
     assert COMPACTED not in client.check()
 
 
+def test_client_that_restarts_as_advised_survives_a_second_rotation(new_cluster):
+    cluster = new_cluster("etcd")
+    cluster.kind.expect_users()
+    hosts = start(cluster, "")
+    client = cluster.connect_client()
+
+    for _ in range(2):
+        tls(cluster, "rotate")
+        for host in hosts:
+            install_ca(host)
+        eventually(lambda: all(host.path(CERTIFICATE).read_text().count("BEGIN") == 2 for host in hosts))
+        move_client(cluster)
+
+        advice = shell(f"{AGENT} tls retire --ca-file {cluster.dir}/ca.pem")
+        for host in hosts:
+            wait_for_problem(install_ca(host), f"{host} still trusts a retired CA")
+            restart(host, "server")
+        client.check()
+
+        assert "restart every client" in advice
+        move_client(cluster)
+        client.restart()
+
+
 @NIGHTLY
 def test_renewal_outlasts_a_stopped_agent_a_wrong_file_and_a_host_that_was_off(new_cluster):
     cluster = new_cluster("etcd")

@@ -89,7 +89,11 @@ pub(crate) fn run(
             |authority| authority.rotate(wall_time()),
             "issue new client certificates and retire the old CA",
         ),
-        Action::Retire => change(ca_file, retire, "restart the servers in turn"),
+        Action::Retire => change(
+            ca_file,
+            retire,
+            "restart the servers in turn, and then restart every client with new files",
+        ),
     };
 
     match result {

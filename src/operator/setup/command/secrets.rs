@@ -247,6 +247,12 @@ fn instructions(file: &Secrets, scope: &BTreeSet<Secret>, flags: &RotationFlags)
                     "Give every client new files again, so that it stops trusting the old CA: \
                      chronik-agent tls issue NAME --ca-file {path}"
                 ));
+                // etcd's Go client reads its CA only once, and the servers' chain spans only one rotation.
+                steps.push(
+                    "Restart every client. Until then, it trusts the old CA, and the next rotation \
+                     locks it out."
+                        .to_owned(),
+                );
             }
         }
     }
