@@ -7,6 +7,10 @@ name: chronik-stream
 x-container: &container
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
+  # A busy Chronik logs gigabytes a day, and Docker keeps logs on the volume of the data.
+  logging:
+    driver: json-file
+    options: {max-size: 50m, max-file: "4"}
 
 services:
   # Gives the server's container the `exec` command. The agent's user can write to a new volume at this path.
@@ -44,8 +48,8 @@ services:
 
   chronik:
     <<: *container
-    # A new cluster has CHRONIK_VERSION in its .env. Never change the default: clusters without it run on data of that version.
-    image: ghcr.io/lspecian/chronik-stream:${CHRONIK_VERSION:-2.10.4}
+    # There is no default, because a cluster must keep the version of its data.
+    image: ghcr.io/lspecian/chronik-stream:${CHRONIK_VERSION:?put it into .env, as 2.20.7 for a new cluster, or 2.10.4 for one that has run without it}
     # The image's own user, with the group that may use the agent's socket.
     user: "1001:65532"
     entrypoint: [/run/chronik-agent/chronik-agent, exec, --attest, /data, --]

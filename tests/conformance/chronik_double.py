@@ -3,6 +3,7 @@
 It has no Raft and no Kafka. Like the real server, it takes its voters and their addresses from the configuration file
 at each start, and knows a topic from before that start only if its metadata log has it. It deletes the messages of
 any other.
+Unlike the real server, it holds no elections when a server moves, and never creates `chronik-default`.
 Files in the directory $DOUBLE control it:
 
     leader      the leader's node id
@@ -10,7 +11,7 @@ Files in the directory $DOUBLE control it:
     topics      one per line: a name, then the node id that leads each partition
     deleted     the topics that have been deleted, one per line
     slow        the seconds that the list of partitions takes
-    N.hang      node N opens its Raft port but not its API
+    N.hang      node N opens its Raft and Kafka ports, but not its API
     N.miss      node N applies no changes and no deletions
     N.stall     node N accepts changes without committing them
     N.reply     node N sends this file in reply to every request
@@ -187,7 +188,9 @@ REPLAYED = replay()
 (CONTROL / f"{ME}.new").write_text(json.dumps({peer["id"]: peer["raft"] for peer in CONFIG["peers"]}))
 (CONTROL / f"{ME}.new").replace(CONTROL / f"{ME}.peers")
 raft = socket.create_server(("", 5001))
-if not has("hang"):
+if has("hang"):
+    kafka = socket.create_server(("", 9092))
+else:
     api = ThreadingHTTPServer(("", int(os.environ["CHRONIK_UNIFIED_API_PORT"])), Api)
     threading.Thread(target=api.serve_forever).start()
 while True:

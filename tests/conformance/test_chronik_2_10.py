@@ -19,7 +19,7 @@ from chronik_steps import (
     write,
 )
 from confluent_kafka.admin import AdminClient, NewTopic
-from hosts import REPO, consistently, eventually
+from hosts import AGENT, REPO, consistently, eventually, shell
 from kinds.chronik import PARTITIONS, TOPIC
 
 SEGMENTS = "/var/lib/chronik/metadata_wal/__chronik_metadata/0"
@@ -50,6 +50,7 @@ def follow_advice_to_replace(host, old, data):
     assert not refusal.ok and data in refusal.text, refusal.text
     result = host.run(f"{command} --yes")
     assert result.ok and f"This may lose {data}" in result.text, result.text
+    assert "Reset the offsets of their consumers" in result.text, result.text
     return result.text
 
 
@@ -149,6 +150,31 @@ def test_double_hang_and_unknown_replies(double):
     # No topic is known, but a server that is out of sight may have created one.
     wait_for_status(second, f"{third} may hold the only copy of data that the agent cannot list")
     assert double.changes() == []
+
+
+def test_double_server_starts_with_a_key_that_was_corrected_during_the_wait(double):
+    third = double.nodes[2]
+    secret = "/etc/chronik-agent/secret"
+    third.stop("server")
+    third.write(secret, "wrong-key\n", 0o600)
+    third.start()
+    eventually(lambda: "the same admin API key" in third.log("server"))
+
+    third.write(secret, double.cluster.kind.secret + "\n", 0o600)
+
+    status = f"curl -fsS -m 10 -H 'X-API-Key: {double.cluster.kind.secret}' localhost:6092/admin/status"
+    eventually(lambda: third.check(status))
+
+
+def test_double_restart_runs_the_installed_exec(double):
+    third = double.nodes[2]
+    upgraded = shutil.copy(AGENT, third.dir / "upgraded")
+    third.install_agent(upgraded)
+
+    third.check("chronik-agent maintenance restart --i-will-lose-data")
+
+    programs = shell("readlink /proc/[0-9]*/exe || true").splitlines()
+    assert str(upgraded) in programs
 
 
 def test_double_changes_need_consent(new_cluster, tmp_path, monkeypatch):

@@ -234,6 +234,17 @@ def test_agents_on_separate_bridges_form_a_quorum(deployment, aws):
     assert "is moving" not in hosts[0].run("podman logs chronik-agent").text
 
 
+def check_status_page(host):
+    read_members = guide("### Open the status page")
+    assert len(json.loads(host.check(f"({read_members}) 2>/dev/null"))["members"]) == 3
+
+    relay = documented(GUIDE, "To serve the API and the status page")
+    page = "curl -fsS --retry 10 --retry-connrefused -H 'Accept: text/html' 127.0.0.1:7947/ui"
+    script = f"{read_members}\n{relay.strip()} >/dev/null 2>&1 &\ntrap 'kill $!' EXIT\n{page}"
+    assert "<html" in host.check(script)
+
+
+@pytest.mark.needs("socat")
 @pytest.mark.parametrize(
     "deployment",
     [pytest.param("real" if SERVER else "2.10.4", marks=pytest.mark.smoke), *([] if SERVER else [CURRENT])],
@@ -245,6 +256,7 @@ def test_tagged_instances(deployment, aws):
     agent = "chronik-stream_agent_1"
     node_ids = wait_for_voters([(host, agent) for host in hosts], [host.name for host in hosts])
     eventually(lambda: hosts[0].check("podman healthcheck run chronik-stream_chronik_1"))
+    check_status_page(hosts[0])
     deployment.create_topic(hosts[0])
     deployment.produce(hosts[0])
     deployment.consume(hosts[1])
@@ -299,17 +311,28 @@ def ecs_task(directory):
 
 
 @pytest.mark.needs("envsubst")
-@pytest.mark.parametrize(("recorded", "expected"), [(None, "2.10.4"), (CURRENT, CURRENT), ("2.19.2", "2.19.2")])
-def test_recipes_keep_the_clusters_version(tmp_path, recorded, expected):
-    """An `.env` from release 0.5.0 records no version."""
-    version = f"CHRONIK_VERSION={recorded}\n" if recorded else ""
-    (tmp_path / ".env").write_text(f"GOSSIP_KEY=a\nCHRONIK_ADMIN_API_KEY=b\n{version}")
+@pytest.mark.parametrize("expected", ["2.10.4", CURRENT, "2.19.2"])
+def test_recipes_keep_the_clusters_version(tmp_path, expected):
+    (tmp_path / ".env").write_text(f"GOSSIP_KEY=a\nCHRONIK_ADMIN_API_KEY=b\nCHRONIK_VERSION={expected}\n")
     recipes = [json.dumps(ecs_task(tmp_path))]
     for file in ("deploy/chronik/compose.yaml", "deploy/aws/chronik-host.yaml"):
         shutil.copy(REPO / file, tmp_path / "compose.yaml")
         recipes.append(shell(f"cd {tmp_path} && env -u CHRONIK_VERSION {PODMAN_COMPOSE} config"))
     for recipe in recipes:
         assert set(re.findall(rf'{CHRONIK}:([^\s"]*)', recipe)) == {expected}, recipe
+
+
+@pytest.mark.needs("envsubst")
+def test_recipes_demand_a_version(tmp_path):
+    """An `.env` from release 0.5.0 records no version."""
+    (tmp_path / ".env").write_text("GOSSIP_KEY=a\nCHRONIK_ADMIN_API_KEY=b\n")
+    with pytest.raises(AssertionError, match="CHRONIK_VERSION: put it into .env"):
+        ecs_task(tmp_path)
+
+    for file in ("deploy/chronik/compose.yaml", "deploy/aws/chronik-host.yaml"):
+        shutil.copy(REPO / file, tmp_path / "compose.yaml")
+        refusal = shell(f"cd {tmp_path} && ! env -u CHRONIK_VERSION {PODMAN_COMPOSE} config 2>&1")
+        assert f"as {CURRENT} for a new cluster, or 2.10.4" in refusal
 
 
 @pytest.mark.needs("envsubst")

@@ -71,8 +71,8 @@ fn compose_environment_is_accepted() {
     }
 }
 
-/// A deployment that sets no version of Chronik runs 2.10.4. Newer versions cannot use its data, so that default must
-/// never change. The tag of the agent, however, follows each release.
+/// The chart's plain preset and the ECS task name 2.10.4. Newer versions cannot use its data, so that must never change.
+/// The Compose files have no default. The tag of the agent follows each release.
 #[test]
 fn chronik_recipes_name_the_current_agent_and_keep_their_default_server() {
     let read = |file| std::fs::read_to_string(deploy_path(file)).unwrap();
@@ -97,9 +97,15 @@ fn chronik_recipes_name_the_current_agent_and_keep_their_default_server() {
             [current_agent].into(),
             "{file}"
         );
-        assert_eq!(
-            image_tags(&text, "/chronik-stream:"),
-            [default_chronik].into(),
+    }
+
+    assert_eq!(
+        image_tags(&read("aws/ecs-task.json"), "/chronik-stream:"),
+        [default_chronik].into()
+    );
+    for file in ["chronik/compose.yaml", "aws/chronik-host.yaml"] {
+        assert!(
+            read(file).contains("/chronik-stream:${CHRONIK_VERSION:?"),
             "{file}"
         );
     }
@@ -128,6 +134,8 @@ fn guides_install_the_chronik_that_the_scheduled_workflow_runs() {
     for (page, setting) in [
         ("docs/how-to/chronik.md", "CHRONIK_VERSION="),
         ("docs/how-to/chronik.md", "`chronik-server` "),
+        ("deploy/aws/chronik-host.yaml", "put it into .env, as "),
+        ("deploy/chronik/compose.yaml", "put it into .env, as "),
         ("docs/how-to/chronik.md", "--set preset=chronik-"),
         ("tests/conformance/README.md", "/chronik-stream:"),
     ] {

@@ -105,7 +105,11 @@ impl DataFindings<'_> {
             has_data && group.current.is_empty() && !self.is_orphaned(group)
         });
         if let Some(data) = unserved {
-            let message = format!("no server is serving {data}");
+            let mut message = format!("no server is serving {data}");
+            // Such a server can hang without its API, and still serve clients.
+            if self.placement.is_single_copy() {
+                message += ", unless only its API is down";
+            }
             let fix = "start the servers that hold it";
             findings.push(Finding::problem(
                 &Code::DataUnavailable,

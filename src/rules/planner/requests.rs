@@ -269,6 +269,10 @@ fn answer_takeover(
     if let Some(data) = decider.data_given_up(&change, observation) {
         text += &format!("\nThis may lose {data}.");
     }
+    if decider.facts.placement.is_single_copy() {
+        text += "\nIts partitions start again at offset 0. Reset the offsets of their consumers, \
+                 or those skip new messages without an error.";
+    }
     let is_other_agent = voter.node != Some(joiner.node);
     if is_other_agent {
         text += "\nThe old server must stay stopped. If it is only cut off, two servers will use \
