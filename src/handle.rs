@@ -292,8 +292,13 @@ impl Handle {
     }
 
     /// Returns the response to `GET /v1/status`.
-    pub(crate) fn status(&self, snapshot: &Snapshot) -> ClusterStatus {
+    pub(crate) fn status(&self, snapshot: &FullSnapshot) -> ClusterStatus {
         report::current(&self.operator, snapshot)
+    }
+
+    /// Returns the status as the rules describe it, with the state of each host.
+    pub(crate) fn assess(&self, snapshot: &FullSnapshot) -> chronik_rules::status::Status {
+        report::assess(&self.operator, snapshot)
     }
 
     /// Returns whose list of voters counts.

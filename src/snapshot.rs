@@ -194,6 +194,21 @@ impl Snapshot {
         self.membership.members.get(&self.about.id)
     }
 
+    /// Returns the seeds other than this agent, for as long as it has been in contact with no other agent.
+    pub(crate) fn silent_seeds(&self) -> Vec<SocketAddr> {
+        if self.joined {
+            return Vec::new();
+        }
+
+        let own = [self.about.advertised, self.about.bound];
+        let seeds = self
+            .discovery
+            .providers
+            .iter()
+            .flat_map(|report| &report.addrs);
+        seeds.copied().filter(|addr| !own.contains(addr)).collect()
+    }
+
     /// Returns a reason to wait, with the fix that applies to this agent.
     pub(crate) fn explain(&self, reason: &Reason) -> String {
         // The fix depends on whether `exec` can read this kind of server's data. It is `None` without `--server`.

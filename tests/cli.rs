@@ -542,13 +542,19 @@ fn join_and_leave_commands_control_agent() {
         "{unreachable:?}"
     );
 
+    let by_name = run(["join", &agent.http_flag(), "localhost:1"]);
+    assert!(
+        by_name.stdout.contains("127.0.0.1:1 failed: "),
+        "{by_name:?}"
+    );
+
     let expected = format!(
-        "chronik-agent: the agent at http://{} refused /v1/join: \"db1\" is not a valid address: send ADDR or ADDR:PORT; \
+        "chronik-agent: the agent at http://{} refused /v1/join: \"db 1\" is not a valid address: send ADDR or ADDR:PORT; \
          for a host name, use --retry-join\n",
         agent.http
     );
     assert_eq!(
-        run(["join", &agent.http_flag(), "db1"]),
+        run(["join", &agent.http_flag(), "db 1"]),
         CliOutput::failed(1, expected)
     );
 

@@ -1,5 +1,7 @@
 //! Defines the response to `GET /v1/reachability`, which describes the connectivity between agents.
 
+use std::net::SocketAddr;
+
 use chronik_core::node::{NodeId, NodeName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -11,6 +13,20 @@ pub struct Reachability {
     pub from: Vec<Origin>,
     /// The number of live agents that were not queried because of the size limit. Observers are omitted first.
     pub left_out: usize,
+}
+
+/// The response to `GET /v1/reachability`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Reachability")]
+pub(crate) struct ReachabilityResponse {
+    #[serde(flatten)]
+    pub(crate) live: Reachability,
+    /// The seeds, as long as the responding agent has reached no other agent.
+    #[serde(default)]
+    pub(crate) silent_seeds: Vec<SocketAddr>,
+    /// The names of the failed agents, which were not queried.
+    #[serde(default)]
+    pub(crate) failed: Vec<String>,
 }
 
 /// The connectivity from one agent to the others.

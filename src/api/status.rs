@@ -7,7 +7,7 @@ use chronik_core::{
     mode::VoterSource,
     node::{ClusterName, NodeId},
 };
-pub(crate) use chronik_rules::status::{Health, Progress, ServerStatus};
+pub(crate) use chronik_rules::status::{Health, Progress, ServerStatus, ServerSummary};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -57,7 +57,7 @@ pub(crate) struct ClusterStatus {
 pub(crate) struct AgentCounts {
     /// The number of agents in the gossip member list, without those that left, or whose address a new agent has taken.
     pub(crate) agents: usize,
-    /// The number of agents that are alive.
+    /// The number of agents that are alive, without those that are suspected.
     pub(crate) agents_alive: usize,
 }
 
@@ -100,62 +100,9 @@ pub(crate) struct VoterStatus {
     pub(crate) down_since: Option<Time>,
 }
 
-/// The state and the progress of a voter's server, in the words of the commands and the status page.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum ServerSummary {
-    /// The server runs.
-    Up,
-    /// The server runs, but nothing confirms that it replicates.
-    Unverified,
-    /// The server lags behind the leader.
-    Behind,
-    /// The server responds, but does not replicate.
-    Stalled,
-    /// The server has not started yet.
-    NotStarted,
-    /// The server does not respond.
-    Down,
-    /// The server has lost its data.
-    DataLost,
-    /// There is no server, or nothing is known about it.
-    Unknown,
-}
-
 impl VoterStatus {
     pub(crate) fn server_summary(&self) -> ServerSummary {
-        match self.server {
-            ServerStatus::Up if self.progress == Some(Progress::Stalled) => ServerSummary::Stalled,
-            ServerStatus::Up if self.progress == Some(Progress::Behind) => ServerSummary::Behind,
-            ServerStatus::Up if self.leader => ServerSummary::Up,
-            ServerStatus::Up if self.progress == Some(Progress::Unverified) => {
-                ServerSummary::Unverified
-            }
-            ServerStatus::Up => ServerSummary::Up,
-            ServerStatus::Starting => ServerSummary::NotStarted,
-            ServerStatus::Down => ServerSummary::Down,
-            ServerStatus::DataLost => ServerSummary::DataLost,
-            ServerStatus::Unknown => ServerSummary::Unknown,
-        }
-    }
-}
-
-impl ServerSummary {
-    pub(crate) fn is_running(self) -> bool {
-        matches!(self, Self::Up | Self::Unverified | Self::Behind)
-    }
-
-    pub(crate) fn words(self) -> &'static str {
-        match self {
-            Self::Up => "up",
-            Self::Unverified => "up (unverified)",
-            Self::Behind => "behind",
-            Self::Stalled => "stalled",
-            Self::NotStarted => "not started",
-            Self::Down => "down",
-            Self::DataLost => "data lost",
-            Self::Unknown => "unknown",
-        }
+        ServerSummary::of(self.server, self.progress, self.leader)
     }
 }
 

@@ -22,6 +22,7 @@ const WITHOUT_EQUIVALENT: &[(&[&str], &str)] = &[
         &["peers", "nodes", "list", "ls"],
         "'members' lists the agents",
     ),
+    (&["leader"], "'status' and 'voters' show the leader"),
     (&["--json"], "most commands take '--format json'"),
     (
         &["--ui"],

@@ -426,7 +426,7 @@ pub(super) fn parse_bool(text: &str) -> Result<bool, String> {
 }
 
 /// Parses the IP address or host name of another agent.
-pub(super) fn seed_addr(text: &str) -> Result<SeedAddr, String> {
+pub(crate) fn seed_addr(text: &str) -> Result<SeedAddr, String> {
     if let Some(addr) = gossip_addr(text) {
         return Ok(SeedAddr::Ip(addr));
     }
@@ -448,7 +448,7 @@ pub(super) fn seed_addr(text: &str) -> Result<SeedAddr, String> {
 
 /// A value of `--join`.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum SeedAddr {
+pub(crate) enum SeedAddr {
     Ip(SocketAddr),
     /// `NAME:PORT`.
     Name(String),

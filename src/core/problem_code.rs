@@ -100,10 +100,14 @@ codes! {
         "Correct its tags or labels, or its `--retry-join`";
     EndpointFailing = "endpoint_failing", "An endpoint fails its `--endpoint-check` on some hosts, so clients are not sent there",
         "Start its service, or correct `--endpoint` or `--endpoint-check`";
+    EndpointUnavailable = "endpoint_unavailable", "No host offers an endpoint, because all of its hosts are down or out of reach",
+        "Bring one back, or `forget` those that are permanently gone";
     Fault = "fault", "An agent cannot read or write its state",
         "Repair its state directory";
     FewerReplicas = "fewer_replicas", "A replica group tolerates fewer failures than the voters",
         "Give it more replicas";
+    GossipBlocked = "gossip_blocked", "A member has answered its last probe only over TCP, or only through other agents",
+        "If this persists, open the gossip port for UDP and TCP in both directions";
     GossipKey = "gossip_key", "Another agent has a different gossip key, or the key file cannot be loaded",
         "Give every host the same key or secrets file";
     HealthUnconfirmed = "health_unconfirmed", "No fault is known, but nothing confirms yet that writes commit or that the voters hold the same data",
@@ -124,8 +128,10 @@ codes! {
         "Wait";
     MemberFailed = "member_failed", "An agent without a vote has failed. This degrades only a discovery-only cluster",
         "Start it, or run `forget NODE` if it is permanently gone";
-    MemberUnreachable = "member_unreachable", "A member's messages arrive, but nothing reaches it at its advertised address",
+    MemberUnreachable = "member_unreachable", "A member's messages arrive, but nothing reaches it at its advertised address. This degrades the cluster if its failure would",
         "Correct its `--advertise`, or open its gossip port";
+    MemberUnresponsive = "member_unresponsive", "An agent is suspected, or keeps being suspected",
+        "If this persists, check its network and CPU load";
     MixedVersions = "mixed_versions", "The members run different versions of the server",
         "Finish the upgrade";
     NextStartFails = "next_start_fails", "An agent could not start again from its configuration, token, gossip key or state as they are on disk",
@@ -134,6 +140,8 @@ codes! {
         "Check the seeds, the gossip port and the gossip key";
     NoLeader = "no_leader", "There is no leader",
         "Check that a majority of the servers can reach each other";
+    NonVoterDown = "non_voter_down", "A server with data but without a vote does not respond",
+        "Run `status` on its host";
     OldBackupsKept = "old_backups_kept", "Backups from before a recovery, which never expire, still take space in the store",
         "Delete them when you are sure that you will not return to their data";
     OldClusterRunning = "old_cluster_running", "A server still runs in a cluster that a recovery has replaced",

@@ -307,13 +307,34 @@ impl Succession {
         view: &SuccessionView<'_>,
         now: Instant,
     ) -> Result<bool, RenewalRefused> {
+        let Some(voters) = self.plan_restart(silent, view, now)? else {
+            return Ok(false);
+        };
+        let Some((_, consensus)) = &mut self.current else {
+            return Err(RenewalRefused::NoCluster);
+        };
+        let messages = consensus.restart(voters);
+
+        self.carry_seats_over(view);
+        self.on_new_list(view.membership);
+        self.hold(messages);
+        Ok(true)
+    }
+
+    /// Returns the voters that [`Self::restart_list`] would choose, or `None` if most of the present ones are alive.
+    pub(crate) fn plan_restart(
+        &self,
+        silent: &Voters,
+        view: &SuccessionView<'_>,
+        now: Instant,
+    ) -> Result<Option<Voters>, RenewalRefused> {
         if view.is_listed_by_server {
             return Err(RenewalRefused::ListedByServer);
         }
         let list = self.consensus().ok_or(RenewalRefused::NoCluster)?.list();
         let policy = self.policy(list, view);
         if list.has_majority(|voter| policy.is_live(voter) && !silent.contains(voter)) {
-            return Ok(false);
+            return Ok(None);
         }
         if !self.may_vote(view) {
             return Err(RenewalRefused::Untrusted);
@@ -333,15 +354,7 @@ impl Succession {
         if voters.is_empty() {
             return Err(RenewalRefused::NoHosts(policy.target_size));
         }
-        let Some((_, consensus)) = &mut self.current else {
-            return Err(RenewalRefused::NoCluster);
-        };
-        let messages = consensus.restart(voters);
-
-        self.carry_seats_over(view);
-        self.on_new_list(view.membership);
-        self.hold(messages);
-        Ok(true)
+        Ok(Some(voters))
     }
 
     /// Returns true if the list descends from one that was started after the loss of a majority.

@@ -115,7 +115,7 @@ fn cluster_routes() -> Vec<Route> {
             "which members can reach each other over UDP or TCP, as reported by each agent",
             reachability::get,
         )
-        .response_body::<api::reachability::Reachability>(),
+        .response_body::<api::reachability::ReachabilityResponse>(),
         get(
             "/v1/self",
             "this agent: its id, addresses and server",

@@ -7,7 +7,7 @@ use chronik_core::{
     machine::Machine,
     membership::{ReservedTag, held_back::HeldBack},
     node::NodeId,
-    view::{Completeness, View},
+    view::View,
     wire::EncryptionStatus,
 };
 use chronik_rules::{
@@ -231,6 +231,9 @@ impl LoopHooks {
             .status
             .set_unreachable(machine.gossip().unreachable_members());
         state.status.set_voter_list(machine.voter_list());
+        state
+            .status
+            .set_renewal_refusal(machine.renewal_refusal(now));
 
         machine.set_replace_after(state.status.get().replace_after);
         state.cloud.exchange_inventory(machine, now);
@@ -249,14 +252,11 @@ impl LoopHooks {
     /// Updates the planner's verdict to show and the status, before `next` is
     /// published. The notices report completed membership changes and a recovery.
     pub(crate) fn assess(&mut self, next: &Snapshot, view: &View, now: Instant) -> Assessment {
-        self.state
-            .status
-            .set_cut_off(view.completeness == Completeness::CutOff);
-
         self.state.repair.refresh_verdict(next);
         let repair = &self.state.repair.get();
         let sources = Sources {
             snapshot: next,
+            view,
             state: &self.state,
             repair,
         };
@@ -284,6 +284,7 @@ impl LoopHooks {
     ) -> Result<ServerList, ServersUnknown> {
         let sources = Sources {
             snapshot: next,
+            view,
             state: &self.state,
             repair: &self.state.repair.get(),
         };

@@ -8,6 +8,6 @@ pub(crate) mod hosts_endpoint;
 mod old_backups;
 mod providers;
 pub(crate) mod report;
-mod services;
 pub(super) mod state;
+mod stray_hosts;
 pub(super) mod tracker;

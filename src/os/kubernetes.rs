@@ -3,6 +3,8 @@
 pub(crate) use chronik_core::node::pod_ordinal;
 use chronik_rules::status::Platform;
 
+use super::systemd;
+
 /// Returns true if this process runs in a pod. The kubelet sets this variable in every container.
 pub(crate) fn is_in_pod() -> bool {
     std::env::var_os("KUBERNETES_SERVICE_HOST").is_some_and(|host| !host.is_empty())
@@ -37,8 +39,10 @@ pub(crate) fn node_name() -> Option<String> {
 pub(crate) fn platform() -> Platform {
     if is_in_pod() {
         Platform::Pod
-    } else {
+    } else if systemd::is_service() {
         Platform::Host
+    } else {
+        Platform::Other
     }
 }
 

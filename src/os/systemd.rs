@@ -42,6 +42,11 @@ pub(crate) fn manages_state_dir(dir: &Path) -> bool {
     std::env::var_os("STATE_DIRECTORY").is_some_and(|managed| managed == dir)
 }
 
+/// Returns true if this process is a service with a `StateDirectory=`, as the agent's unit has.
+pub(crate) fn is_service() -> bool {
+    std::env::var_os("STATE_DIRECTORY").is_some()
+}
+
 /// A client for notifying this process's service manager, if it has one.
 #[derive(Debug, Default)]
 pub struct ServiceManager {

@@ -15,6 +15,8 @@ pub mod launch;
 #[doc(hidden)]
 pub mod planner;
 #[doc(hidden)]
+pub mod seat_change;
+#[doc(hidden)]
 pub mod status;
 #[doc(hidden)]
 pub mod survivors;

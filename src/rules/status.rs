@@ -7,14 +7,19 @@
 mod advice;
 mod agent_voters;
 mod cluster_problems;
+mod command;
+mod command_checks;
 mod condition;
 mod facts;
-mod failed_members;
+mod host_problems;
+mod hosts;
 mod ignored_settings;
 mod local_problems;
 mod pending_recovery;
 mod problem;
 mod reason_advice;
+mod service_problems;
+mod services;
 mod situation;
 mod voter_problems;
 mod voters;
@@ -32,13 +37,18 @@ use self::{
     voter_problems::voter_problems,
 };
 pub use self::{
-    advice::{Advice, LastResort, Platform, Task, list},
+    advice::{Advice, LastResort, Platform, Task, list, only_host},
     agent_voters::concerns_only_servers,
+    command::{Command, NodeArgument},
     condition::Condition,
-    facts::{Backups, Facts, Launcher, Leadership, LocalServer, Probe, ProbedMember, Settings},
+    facts::{
+        Backups, Contact, Facts, Launcher, Leadership, LocalServer, Probe, ProbedMember, Settings,
+    },
+    hosts::{AgentCounts, HostHealth, HostRole, HostState, Remark},
     problem::Problem,
     reason_advice::ReasonContext,
-    voters::{Progress, ServerStatus, VoterState},
+    services::{Service, ServiceState},
+    voters::{Progress, ServerStatus, ServerSummary, VoterState},
 };
 pub use chronik_core::problem_code::{Code, catalogue};
 
@@ -55,6 +65,9 @@ pub struct Status {
     pub partial_reason: Option<&'static str>,
     pub local_progress: Option<Progress>,
     pub voters: Vec<VoterState>,
+    /// The members in the order of their ids, and then the voters that gossip does not know.
+    pub hosts: Vec<HostState>,
+    pub counts: AgentCounts,
     /// Most urgent first.
     pub problems: Vec<Problem>,
     /// What this agent tells the others about its host.
@@ -77,8 +90,13 @@ pub enum Health {
 
 /// Computes the status of the cluster from everything that one agent knows.
 pub fn assess(facts: &Facts<'_>) -> Status {
-    let situation = Situation::new(facts);
+    let mut situation = Situation::new(facts);
     let problems = situation.problems();
+
+    // While a cluster forms, its problems say what this host waits for, which is not its fault.
+    if situation.phase != Phase::Forming {
+        hosts::mark_problems(&mut situation.hosts, &situation.voters, &problems);
+    }
 
     // Problems decide the health only of a cluster that works. `Unconfirmed` means that writes have just committed but
     // the checks now fail, so that cluster still counts as available.
@@ -106,7 +124,9 @@ pub fn assess(facts: &Facts<'_>) -> Status {
         has_only_agents: situation.has_only_agents,
         partial_reason: situation.partial_reason(),
         local_progress: local_member.map(|member| facts.progress(member)),
+        counts: AgentCounts::of(&situation.hosts),
         voters: situation.voters,
+        hosts: situation.hosts,
         problems,
         condition: own_condition(facts),
     }
@@ -137,8 +157,10 @@ impl Situation<'_> {
         problems.extend(planned_removal(self, &problems));
         problems.extend(unconfirmed(self, &problems));
         problems.extend(local_problems(self, &problems));
+        problems.extend(service_problems::problems(self));
+        problems.extend(host_problems::contact_problems(self, &problems));
         problems.extend(host_conditions(self, &problems));
-        problems.extend(failed_members::note(self, &problems));
+        problems.extend(host_problems::notes(self, &problems));
 
         if let Some(recovery) = pending_recovery::problem(self) {
             problems.retain(|problem| !pending_recovery::explains(problem));
@@ -186,7 +208,7 @@ impl Situation<'_> {
     }
 
     fn discovery_summary(&self) -> String {
-        let alive = self.facts.membership.active().count();
+        let alive = AgentCounts::of(&self.hosts).alive;
         let verb = if alive == 1 { "is" } else { "are" };
         format!(
             "{} {verb} alive, for discovery only.",

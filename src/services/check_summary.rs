@@ -1,21 +1,17 @@
-//! Sums up the endpoint checks and drains of the live members, for the status and the metrics.
+//! Counts the results of endpoint checks and the drains that the live members announce, for the metrics.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use chronik_core::{
     membership::Membership,
     node::EndpointName,
-    view::{
-        check_failures,
-        check_results::{self, CheckState},
-    },
+    view::check_results::{self, CheckState},
 };
 
 #[derive(Debug, Default)]
 pub(crate) struct ServiceHealth<'a> {
     pub(crate) endpoints: BTreeMap<&'a EndpointName, EndpointHosts>,
-    /// The names of the draining members, sorted.
-    pub(crate) draining: Vec<String>,
+    pub(crate) draining: usize,
 }
 
 /// The members that have one endpoint. Each counts once: the service of a draining member is expected to stop.
@@ -24,10 +20,7 @@ pub(crate) struct EndpointHosts {
     /// The number of members whose check passes, or that have none.
     pub(crate) usable: usize,
     pub(crate) draining: usize,
-    /// The names of the others, sorted.
-    pub(crate) failing: Vec<String>,
-    /// The ways in which their checks fail, as far as their agents say.
-    pub(crate) failures: BTreeSet<String>,
+    pub(crate) failing: usize,
 }
 
 impl<'a> ServiceHealth<'a> {
@@ -36,29 +29,20 @@ impl<'a> ServiceHealth<'a> {
         for member in membership.active() {
             let is_draining = check_results::is_draining(member);
             if is_draining {
-                health.draining.push(member.name.to_string());
+                health.draining += 1;
             }
 
             let results = check_results::results_of(member);
-            let failures = check_failures::of(member);
             for endpoint in member.endpoints.keys() {
                 let hosts = health.endpoints.entry(endpoint).or_default();
                 if is_draining {
                     hosts.draining += 1;
                 } else if results.get(endpoint) == Some(&CheckState::Failing) {
-                    hosts.failing.push(member.name.to_string());
-                    hosts
-                        .failures
-                        .extend(failures.get(endpoint).map(ToString::to_string));
+                    hosts.failing += 1;
                 } else {
                     hosts.usable += 1;
                 }
             }
-        }
-
-        alphanumeric_sort::sort_str_slice(&mut health.draining);
-        for hosts in health.endpoints.values_mut() {
-            alphanumeric_sort::sort_str_slice(&mut hosts.failing);
         }
         health
     }

@@ -263,7 +263,7 @@ fn status_names_the_settings_that_keep_the_voters_as_they_are() {
 
     assert_succeeds(&leaver, "leave --for-good");
 
-    let status = wait_for_status(&spare, "because --replace-failed is never on");
+    let status = wait_for_status(&spare, "although --replace-failed is never on");
     assert!(
         status.contains("--bootstrap-expect is 5, but the cluster has 3 voters"),
         "{status}"

@@ -4,6 +4,7 @@ mod advice;
 mod errors;
 mod first_day;
 mod log_messages;
+mod status_problems;
 pub(crate) mod wait_reasons;
 
 /// Flags that make the agent only validate its other flags, without starting.

@@ -50,7 +50,7 @@ fn status_follows_a_cluster_from_healthy_to_unavailable() {
     agents[NODE_3].kill();
 
     let degraded = await_health_and_problems(&agents[WATCHER], "degraded", &["voter_failed"]);
-    let fix = "run `systemctl start chronik-agent` on node-3";
+    let fix = "start the agent on node-3";
     assert_eq!(degraded.code, EXIT_DEGRADED, "{degraded:?}");
     assert!(degraded.stdout.contains(fix), "{degraded:?}");
     let json = run(["status", "--format", "json", &agents[WATCHER].http_flag()]);

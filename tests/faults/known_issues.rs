@@ -353,4 +353,10 @@ fn member_reachable_only_over_tcp_stays_alive() {
     });
     assert!(!ever_logged_status(&peer, "container", "suspect"));
     assert!(!ever_logged_status(&peer, "container", "failed"));
+
+    poll_until(TIMEOUT, || {
+        let status = peer.get("/v1/status").body;
+        let names_fix = status.contains("open port 7946 for UDP in both directions");
+        names_fix.then_some(()).ok_or(status)
+    });
 }

@@ -27,6 +27,7 @@ mod repair;
 mod replacements;
 mod scale;
 mod seed_coverage;
+mod status;
 mod succession;
 mod traffic_hash;
 mod usable_members;

@@ -205,7 +205,7 @@ pub(crate) async fn run(args: BootstrapArgs, output: &mut Output<'_>) -> Result<
     }
 }
 
-/// Prints a summary of the bootstrap decision, followed by all of its fields.
+/// Prints a summary of the bootstrap decision, followed by its fields. A terminal gets only the short ones.
 fn show_decision(
     client: &Client,
     response: &RawApiResponse,
@@ -219,7 +219,20 @@ fn show_decision(
     if let Some(reasons) = fields["reasons"].as_array_mut() {
         reasons.retain(|reason| reason["code"] != Reason::ServerUnknown.code());
     }
+    if !output.terminal {
+        table::show_fields(output, &fields)?;
+        return Ok(Outcome::Done);
+    }
+
+    // The lists and the signatures would fill a screen.
+    if let Some(fields) = fields.as_object_mut() {
+        fields.retain(|_, value| !value.is_array() && !value.is_object() && !value.is_null());
+    }
     table::show_fields(output, &fields)?;
+    writeln!(
+        output.out,
+        "\nThe members and all other fields: --format json"
+    )?;
     Ok(Outcome::Done)
 }
 

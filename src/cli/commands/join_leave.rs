@@ -1,8 +1,8 @@
 //! Implements the `join`, `leave` and `health` commands.
 
-use std::time::Duration;
+use std::{io, time::Duration};
 
-use chronik_core::{mode::VoterSource, node::NodeId, succession::HANDOVER_TIMEOUT};
+use chronik_core::{escape::shown, mode::VoterSource, node::NodeId, succession::HANDOVER_TIMEOUT};
 use clap::{ArgGroup, Args};
 use serde::Deserialize;
 
@@ -19,6 +19,7 @@ use crate::{
         error::CliError,
         output::{Outcome, Output},
     },
+    config::parse_value::{SeedAddr, seed_addr},
     servers::ServerFlag,
 };
 
@@ -30,7 +31,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 pub struct JoinArgs {
     #[command(flatten)]
     at: ApiFlags,
-    /// Gossip addresses of other agents, as ADDR or ADDR:PORT
+    /// Gossip addresses or host names of other agents, each with an optional :PORT
     #[arg(required = true, value_name = "ADDR", value_delimiter = ',')]
     addrs: Vec<String>,
 }
@@ -38,7 +39,19 @@ pub struct JoinArgs {
 /// Asks the agent to contact the given addresses, and prints each result. Succeeds if at least one was joined.
 pub(crate) async fn join(args: JoinArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
-    let request = api::JoinRequest { addrs: args.addrs };
+
+    let mut addrs = Vec::new();
+    for text in args.addrs {
+        match resolve(&text).await {
+            Ok(resolved) => addrs.extend(resolved),
+            Err(error) => writeln!(output.out, "{} failed: {error}", shown(&text))?,
+        }
+    }
+    if addrs.is_empty() {
+        return Ok(Outcome::Failed);
+    }
+
+    let request = api::JoinRequest { addrs };
     let response: api::JoinResponse = client.post("/v1/join", &request).await?;
 
     for result in &response.results {
@@ -52,6 +65,16 @@ pub(crate) async fn join(args: JoinArgs, output: &mut Output<'_>) -> Result<Outc
     } else {
         Outcome::Failed
     })
+}
+
+/// Returns the addresses of a host name. Any other text is left to the agent, which explains a mistake.
+async fn resolve(text: &str) -> io::Result<Vec<String>> {
+    let Ok(SeedAddr::Name(name)) = seed_addr(text) else {
+        return Ok(vec![text.to_owned()]);
+    };
+
+    let addrs = tokio::net::lookup_host(name).await?;
+    Ok(addrs.map(|addr| addr.to_string()).collect())
 }
 
 /// The flags of `leave`.

@@ -7,11 +7,12 @@ use std::{
 
 use chronik_core::{
     escape::shown,
-    membership::{MemberStatus, ReservedTag},
+    membership::{MemberStatus, Reach, ReservedTag},
     node::Role,
     string_enum::StringEnum,
     view::check_results::CheckState,
 };
+use chronik_rules::status::{Remark, ServerSummary};
 use clap::{
     Args, ValueEnum,
     builder::{PossibleValue, PossibleValuesParser, TypedValueParser},
@@ -20,7 +21,8 @@ use clap::{
 use crate::{
     api::{
         self, VersionedMember,
-        hosts::{Host, HostHealth, Hosts},
+        bootstrap::ServerState,
+        hosts::{HostHealth, Hosts},
     },
     cli::{
         client::{Client, RawApiResponse, with_query},
@@ -127,7 +129,9 @@ fn print_members(
     output: &mut Output<'_>,
 ) -> Result<Outcome, CliError> {
     // Internal tags are those that the agents set for each other, and that mean nothing to an operator.
-    let hides_internal_tags = matches!(format, None | Some(MembersFormat::Table));
+    let is_wide_on_terminal = format == Some(MembersFormat::Wide) && output.terminal;
+    let hides_internal_tags =
+        matches!(format, None | Some(MembersFormat::Table)) || is_wide_on_terminal;
     if hides_internal_tags {
         for VersionedMember { member, .. } in &mut members {
             member.tags.retain(|key, _| !ReservedTag::is_internal(key));
@@ -263,14 +267,16 @@ fn wide_rows(
         let [name, addr, _, _, _, endpoints, tags, id, version, _] = row(versioned, is_terminal);
         let member = &versioned.member;
         // The description comes from a second request, and the member may have changed in between.
-        let host = match described.get(&Some(member.id)) {
-            Some(host) if host.status == Some(member.status) => Host::clone(host),
-            Some(_) | None => Host::of_member(versioned),
-        };
-        let since = if is_terminal {
-            host.since
-        } else {
-            Some(member.since)
+        let host = described
+            .get(&Some(member.id))
+            .filter(|host| host.status == Some(member.status));
+        let (summary, since, role) = match host {
+            Some(host) => (host.summary(), host.since, host.role.word().to_owned()),
+            None => (
+                announced_summary(versioned),
+                Some(member.since),
+                member.role.to_string(),
+            ),
         };
         let mark = if member.myself { "*" } else { "" }.to_owned();
         let rtt = member
@@ -280,10 +286,10 @@ fn wide_rows(
             mark,
             name,
             addr,
-            host.summary(),
+            summary,
             since.map_or_else(|| "-".to_owned(), age),
             rtt,
-            host.role.word().to_owned(),
+            role,
             endpoints,
             tags,
             id,
@@ -291,6 +297,41 @@ fn wide_rows(
         ]);
     }
     rows
+}
+
+/// Returns the status of a member with its fields in `/v1/members`, for a pipe and for an agent without `/v1/hosts`.
+fn announced_summary(versioned: &VersionedMember) -> String {
+    let member = &versioned.member;
+    let mut words = vec![member.status.to_string()];
+    if member.degraded {
+        words.push(Remark::Flapping.to_string());
+    }
+    if !member.status.is_active() {
+        return words.join(", ");
+    }
+
+    if versioned.draining {
+        words.push(Remark::Draining.to_string());
+    }
+    for (endpoint, state) in &versioned.checks {
+        if *state != CheckState::Failing || versioned.draining {
+            continue;
+        }
+        words.push(match versioned.check_failures.get(endpoint) {
+            Some(failure) => format!("{endpoint} failing ({failure})"),
+            None => format!("{endpoint} failing"),
+        });
+    }
+
+    if member.server == Some(ServerState::Silent) {
+        words.push(Remark::Server(ServerSummary::Down).to_string());
+    }
+    match member.reach {
+        Some(Reach::Stream) => words.push(Remark::TcpOnly.to_string()),
+        Some(Reach::Others) => words.push(Remark::Indirect.to_string()),
+        Some(Reach::Datagram) | None => {}
+    }
+    words.join(", ")
 }
 
 /// Says why clients are not sent to a live member. The service of a draining one is expected to stop.

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use chronik_core::wire::MAX_DATAGRAM;
+use chronik_core::{escape::shown, wire::MAX_DATAGRAM};
+use chronik_rules::status::list;
 use clap::Args;
 
 use crate::{
-    api::reachability::{Origin, Reachability, Transport},
+    api::reachability::{Origin, Reachability, ReachabilityResponse, Transport},
     cli::{
         api_flags::ApiFlags,
         error::CliError,
@@ -35,9 +36,11 @@ pub(crate) async fn run(
     let client = args.at.client()?;
     let path = "/v1/reachability";
     let response = client.get(path, Duration::ZERO).await?;
-    let Reachability { from, left_out } = client.parse(path, &response)?;
+    let report: ReachabilityResponse = client.parse(path, &response)?;
+    let Reachability { from, left_out } = &report.live;
 
-    let problems = describe_problems(&from);
+    let mut problems = describe_problems(from);
+    problems.extend(describe_isolation(&report));
     let outcome = if problems.is_empty() {
         Outcome::Done
     } else {
@@ -48,7 +51,9 @@ pub(crate) async fn run(
         return Ok(outcome);
     }
 
-    if problems.is_empty() {
+    if problems.is_empty() && from.len() == 1 {
+        writeln!(output.out, "This agent knows no other.")?;
+    } else if problems.is_empty() {
         writeln!(
             output.out,
             "All {} agents can reach each other over UDP and TCP.",
@@ -59,13 +64,22 @@ pub(crate) async fn run(
         writeln!(output.out, "{problem}")?;
     }
     // The agent queries a limited number of live agents, servers first. The rest do not affect the outcome.
-    if left_out > 0 {
+    if *left_out > 0 {
         writeln!(output.out, "{left_out} more agents were not queried.")?;
+    }
+
+    if from.len() > 1 && !report.failed.is_empty() {
+        let names = list(&report.failed);
+        writeln!(
+            output.out,
+            "Not queried, because failed: {}.",
+            shown(&names)
+        )?;
     }
 
     if from.len() <= MAX_MATRIX_AGENTS {
         writeln!(output.out)?;
-        table::show(output, &matrix(&from))?;
+        table::show(output, &matrix(from))?;
     }
     Ok(outcome)
 }
@@ -106,6 +120,26 @@ fn cell(from: &Origin, to: &Origin) -> String {
         Some(Transport::Others) => "indirect".to_owned(),
         None => "not probed".to_owned(),
     }
+}
+
+/// Returns the problem of an agent that reaches no other, although it knows of some.
+fn describe_isolation(report: &ReachabilityResponse) -> Option<String> {
+    let [me] = report.live.from.as_slice() else {
+        return None;
+    };
+
+    let mut silent = report.failed.clone();
+    silent.extend(report.silent_seeds.iter().map(ToString::to_string));
+    if silent.is_empty() {
+        return None;
+    }
+
+    Some(format!(
+        "{} reaches no other agent, because none responds at {}: start the agents there, or open \
+         the port for UDP and TCP in both directions.",
+        me.name,
+        shown(&list(&silent))
+    ))
 }
 
 /// Returns one sentence for each connectivity problem.

@@ -6,12 +6,9 @@ use chronik_core::{
 };
 
 use super::relative_time::{age, ago};
-use crate::{
-    api::{
-        Member, Quorum, UnavailableVoter,
-        bootstrap::{BootstrapResponse, DecisionName},
-    },
-    os::kubernetes,
+use crate::api::{
+    Member, Quorum, UnavailableVoter,
+    bootstrap::{BootstrapResponse, DecisionName},
 };
 
 /// Summarises the quorum status. If quorum is lost through missing voters or a stale view, it adds the fix.
@@ -98,14 +95,8 @@ fn restart_advice(missing: &[UnavailableVoter]) -> String {
         ));
     }
     if !without_agent.is_empty() {
-        let hosts = names(&without_agent);
-        steps.push(if kubernetes::is_in_pod() {
-            "Run `chronik-agent status` for the fix.".to_owned()
-        } else {
-            format!(
-                "Run `systemctl start chronik-agent` on {hosts}; `chronik-agent status` shows any further step."
-            )
-        });
+        // Only the agent knows how it is run, and whether those hosts still exist.
+        steps.push("Run `chronik-agent status` for the fix.".to_owned());
     }
     steps.join(" ")
 }
@@ -251,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn quorum_summary_suggests_starting_the_agents_that_left() {
+    fn quorum_summary_refers_to_the_status_for_agents_that_left() {
         let summary = quorum(&Quorum {
             missing: vec![voter_that_left("n2"), voter_that_left("n3")],
             ..lost_quorum_with_one_of_three_alive()
@@ -260,7 +251,7 @@ mod tests {
         assert_eq!(
             summary,
             "NO QUORUM: 1 of 3 voters is alive, and 2 are needed. n2 left, n3 left. Run \
-             `systemctl start chronik-agent` on n2, n3; `chronik-agent status` shows any further step."
+             `chronik-agent status` for the fix."
         );
     }
 
@@ -301,7 +292,7 @@ mod tests {
         });
 
         assert!(summary.contains("Start the server on n3, or"), "{summary}");
-        assert!(summary.contains("chronik-agent` on n2; "), "{summary}");
+        assert!(summary.ends_with("status` for the fix."), "{summary}");
     }
 
     #[test]

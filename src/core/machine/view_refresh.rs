@@ -425,6 +425,21 @@ impl Machine {
         self.voters.succession.restart_list(&silent, &view, now)
     }
 
+    /// Returns why [`Self::renew_voters`] would fail now. It is `None` while there is nothing to renew.
+    #[doc(hidden)]
+    pub fn renewal_refusal(&self, now: Instant) -> Option<RenewalRefused> {
+        if self.quorum().has_quorum() && !self.voter_list().lacks_majority {
+            return None;
+        }
+
+        let view = surroundings!(self).view(&self.voters.succession)?;
+        let silent = self.silent_members(self.gossip.is_stale(now), now);
+        self.voters
+            .succession
+            .plan_restart(&silent, &view, now)
+            .err()
+    }
+
     /// Handles the answer to [`Self::inventory_request`]. One to an earlier request is ignored.
     #[doc(hidden)]
     pub fn handle_inventory(&mut self, inventory: &Inventory, now: Instant) {

@@ -61,10 +61,11 @@ pub(crate) async fn get(State(api): State<Api>, headers: HeaderMap) -> Response 
         .filter_map(|value| value.to_str().ok())
         .any(|value| value.contains("application/openmetrics-text"));
 
-    let snapshot = api.handle.snapshot();
+    let full = api.handle.full_snapshot();
+    let snapshot = full.public.clone();
     let collector = AgentMetricsCollector {
         has_heartbeat: api.shared.last_report.is_fresh_heartbeat(&snapshot),
-        status: api.handle.status(&snapshot),
+        status: api.handle.status(&full),
         server: api.handle.server_metrics(),
         snapshot,
         unread_quota: api.shared.unread_quota.usage(),
@@ -312,7 +313,7 @@ fn write_service_metrics(page: &mut MetricsPageWriter<'_>, snapshot: &Snapshot) 
     for (endpoint, hosts) in &health.endpoints {
         for (state, count) in [
             ("usable", hosts.usable),
-            ("failing", hosts.failing.len()),
+            ("failing", hosts.failing),
             ("draining", hosts.draining),
         ] {
             counts.push(([("endpoint", endpoint.as_str()), ("state", state)], count));
@@ -323,11 +324,7 @@ fn write_service_metrics(page: &mut MetricsPageWriter<'_>, snapshot: &Snapshot) 
     page.gauge("endpoints", help, counts)?;
 
     let help = "Live members that are draining.";
-    page.gauge(
-        "members_draining",
-        help,
-        [(NO_LABELS, health.draining.len())],
-    )
+    page.gauge("members_draining", help, [(NO_LABELS, health.draining)])
 }
 
 fn write_member_metrics(page: &mut MetricsPageWriter<'_>, snapshot: &Snapshot) -> fmt::Result {
@@ -725,13 +722,16 @@ fn write_counter_metrics(page: &mut MetricsPageWriter<'_>, snapshot: &Snapshot) 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::http::fixture;
+    use crate::{http::fixture, snapshot::FullSnapshot};
 
     #[test]
     fn output_matches_golden_file() {
         let collector = AgentMetricsCollector {
             snapshot: Arc::new(fixture::snapshot(7)),
-            status: fixture::api().0.handle.status(&fixture::snapshot(7)),
+            status: fixture::api()
+                .0
+                .handle
+                .status(&FullSnapshot::new(fixture::snapshot(7).into())),
             has_heartbeat: false,
             unread_quota: QuotaUsage {
                 name: "api_bytes",

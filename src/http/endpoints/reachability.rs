@@ -12,14 +12,15 @@ use axum::{
 };
 use chronik_core::{
     machine::way_to,
-    membership::{Member, Membership, Reach},
+    membership::{Member, MemberStatus, Membership, Reach},
     membership_rpc::{MOST, ProbedPath},
     node::Role,
 };
+use chronik_rules::status::Status;
 use rustix::net::sockopt;
 
 use crate::{
-    api::reachability::{Origin, Reachability, Target, Transport},
+    api::reachability::{Origin, Reachability, ReachabilityResponse, Target, Transport},
     http::{
         request::query::Query,
         response::{IndexedResponse, json::json, problem::Problem},
@@ -37,7 +38,7 @@ pub(crate) async fn get(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     Query::parse(&uri, &[])?;
-    let snapshot = api.handle.snapshot();
+    let snapshot = api.handle.full_snapshot();
     let me = snapshot.about.id;
     let members = &snapshot.membership;
 
@@ -67,8 +68,23 @@ pub(crate) async fn get(
         from.push(to_api_origin(member, report.is_some(), targets.collect()));
     }
 
-    let body = json(&Reachability { from, left_out });
+    let body = json(&ReachabilityResponse {
+        live: Reachability { from, left_out },
+        silent_seeds: snapshot.silent_seeds(),
+        failed: failed_agents(&api.handle.assess(&snapshot)),
+    });
     Ok(IndexedResponse::with_content_etag(members.index, body).to_response(&headers))
+}
+
+fn failed_agents(status: &Status) -> Vec<String> {
+    let failed = status
+        .hosts
+        .iter()
+        .filter(|host| host.agent == Some(MemberStatus::Failed) && host.is_faulty());
+
+    let mut names = Vec::from_iter(failed.map(|host| host.name.clone()));
+    alphanumeric_sort::sort_str_slice(&mut names);
+    names
 }
 
 /// Describes the path from this agent to `member`, including the largest datagram that fits through it.

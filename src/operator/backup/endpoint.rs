@@ -232,7 +232,7 @@ pub(crate) async fn cancel(State(api): State<Api>) -> Result<Response, Problem> 
         }
     }
 
-    let status = api.handle.status(&api.handle.snapshot());
+    let status = api.handle.status(&api.handle.full_snapshot());
     Ok(ok_response(json(&status)))
 }
 

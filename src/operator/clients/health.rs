@@ -63,6 +63,6 @@ pub(crate) fn health_evidence(handle: &Handle, snapshot: &Snapshot) -> HealthEvi
         is_voter: known.has_vote(Some(handle.voter_list().source)),
         report: None,
         voters: repair::endpoint::build_voters_response(handle, snapshot).ok(),
-        status: Some(handle.status(snapshot)),
+        status: Some(handle.status(&handle.full_snapshot())),
     }
 }

@@ -236,7 +236,7 @@ pub(crate) fn build_voters_response(
     let voters = list_voters(snapshot, seen);
     let health = handle.operator.repair.get().server_health.clone();
     let data_lost = handle
-        .status(snapshot)
+        .status(&handle.full_snapshot())
         .problems
         .into_iter()
         .filter(|problem| problem.code == "data_lost")

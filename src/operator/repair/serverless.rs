@@ -7,13 +7,10 @@ use std::{
 };
 
 use chronik_core::{
-    bootstrap::Cluster,
-    membership::{Member, former_id},
-    membership_rpc::ChangeOperation,
-    mode::VoterSource,
-    node::NodeId,
-    succession::{self, SuccessionRequest},
+    bootstrap::Cluster, membership::former_id, membership_rpc::ChangeOperation, mode::VoterSource,
+    succession::SuccessionRequest,
 };
+use chronik_rules::seat_change::{Plan, SeatChange};
 use tokio::time::timeout;
 
 use crate::{
@@ -28,13 +25,6 @@ use crate::{
 
 /// Time for which one request waits for the voters to agree. The client repeats it.
 const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(4);
-
-/// A change that the voters are expected to accept.
-struct Plan {
-    successor: NodeId,
-    predecessor: Option<NodeId>,
-    text: String,
-}
 
 /// Returns the cluster, if the agents keep its voter list themselves.
 pub(super) fn cluster<'a>(handle: &Handle, snapshot: &'a Snapshot) -> Option<&'a Cluster> {
@@ -57,7 +47,7 @@ pub(super) fn list(snapshot: &Snapshot) -> VotersResponse {
             .any(|missing| missing.id == voter.id);
         members.push(voters::Member {
             member: voter.to_string(),
-            name: voter.to_string(),
+            name: agent.map_or_else(|| voter.to_string(), |agent| agent.name.to_string()),
             id: voter.id,
             address: agent.map(|agent| agent.addr.to_string()),
             votes: true,
@@ -93,10 +83,16 @@ pub(super) async fn change(
     request: &ChangeRequestBody,
 ) -> Result<VoterChangeResponse, Problem> {
     let node = former_id::resolve_text(&snapshot.membership, &request.node);
-    let size = handle.voter_list().target_size;
+    let change = SeatChange {
+        me: snapshot.about.id,
+        membership: &snapshot.membership,
+        cluster,
+        quorum: &snapshot.quorum,
+        size: handle.voter_list().target_size,
+    };
     let plan = match operation {
-        ChangeOperation::Replace => Some(plan_replacement(snapshot, cluster, size, &node)?),
-        ChangeOperation::Add => plan_addition(snapshot, cluster, size, &node)?,
+        ChangeOperation::Replace => change.plan_replacement(&node).map(Some),
+        ChangeOperation::Add => change.plan_addition(&node),
         ChangeOperation::Remove => {
             return Err(Problem::conflict(
                 &"the agents keep as many voters as --bootstrap-expect says: lower it on every \
@@ -104,19 +100,12 @@ pub(super) async fn change(
             ));
         }
     };
-    let Some(plan) = plan else {
+    let Some(plan) = plan.map_err(|refusal| Problem::conflict(&refusal))? else {
         return Ok(response(
             VoterChangeStatus::Done,
             format!("{node} is a voter"),
         ));
     };
-
-    if !snapshot.quorum.has_quorum() {
-        return Err(Problem::conflict(
-            &"a majority of the voters must agree, and too few are alive: see \
-              `chronik-agent status`",
-        ));
-    }
 
     // The ticket is a hash of this plan and the current voters, so any change invalidates it. The shift leaves 53 bits,
     // which a JSON number holds exactly.
@@ -200,109 +189,6 @@ async fn execute(handle: &Handle, plan: Plan) -> Result<VoterChangeResponse, Pro
             format!("the voters agreed to {text}"),
         )
     })
-}
-
-/// Plans to replace the voter that `node` names with a waiting host. Fails if `node` names no voter or only live ones,
-/// if no host is waiting, or if an earlier replacement has left the cluster short of a voter.
-fn plan_replacement(
-    snapshot: &Snapshot,
-    cluster: &Cluster,
-    size: usize,
-    node: &str,
-) -> Result<Plan, Problem> {
-    let members = &snapshot.membership.members;
-    let is_alive = |id: &NodeId| {
-        members
-            .get(id)
-            .is_some_and(|member| member.status.is_active())
-    };
-
-    let mut named_voters = Vec::new();
-    for voter in &cluster.voters {
-        let Some(id) = voter.id else {
-            continue;
-        };
-        let name = match members.get(&id) {
-            Some(member) => member.name.to_string(),
-            None => voter.to_string(),
-        };
-        if name == node || id.is_printed_as(node) {
-            named_voters.push(id);
-        }
-    }
-    if named_voters.is_empty() {
-        return Err(Problem::conflict(&format!(
-            "{node} is not a voter: `chronik-agent status` lists the voters"
-        )));
-    }
-
-    // A successor often has the name of the host that it replaces, so look for the voter that is gone.
-    let Some(predecessor) = named_voters.into_iter().find(|id| !is_alive(id)) else {
-        return Err(Problem::conflict(&format!(
-            "{node} is alive: run `chronik-agent leave` on it first"
-        )));
-    };
-
-    // Possible clients come last, and otherwise this host first, because `false` sorts before `true`.
-    // A waiting host is a live agent with the role `server` that is not a voter.
-    let waiting = succession::waiting_hosts(cluster, &snapshot.membership);
-    let Some(successor) = waiting.min_by_key(|member| {
-        (
-            !succession::seeks_vote(member),
-            member.id != snapshot.about.id,
-            member.id,
-        )
-    }) else {
-        return Err(Problem::conflict(&format!(
-            "no host is waiting to take the place of {node}: start an agent with the role \
-             `server` on a new one"
-        )));
-    };
-    if cluster.voters.len() < size {
-        return Err(Problem::conflict(&format!(
-            "an earlier replacement is unfinished: first run `chronik-agent voters add {}`",
-            successor.id
-        )));
-    }
-
-    let text = format!("replace voter {node} with {}", successor.name);
-    Ok(Plan {
-        successor: successor.id,
-        predecessor: Some(predecessor),
-        text,
-    })
-}
-
-/// Plans to add the live agent `node` as a voter, which is allowed only while the cluster is below its size. Returns
-/// `None` if the node is a voter already.
-fn plan_addition(
-    snapshot: &Snapshot,
-    cluster: &Cluster,
-    size: usize,
-    node: &str,
-) -> Result<Option<Plan>, Problem> {
-    let is_named = |member: &&Member| member.name.as_str() == node || member.id.is_printed_as(node);
-    let Some(member) = snapshot.membership.active_servers().find(is_named) else {
-        return Err(Problem::conflict(&format!(
-            "{node} is not a live agent with the role `server`: see `chronik-agent members`"
-        )));
-    };
-
-    if cluster.has_voter(member.id) {
-        return Ok(None);
-    }
-    if cluster.voters.len() >= size {
-        return Err(Problem::conflict(&format!(
-            "the cluster keeps its {} voters: raise --bootstrap-expect on each of them, or use \
-             `chronik-agent voters replace` for one that is gone",
-            cluster.voters.len()
-        )));
-    }
-    Ok(Some(Plan {
-        successor: member.id,
-        predecessor: None,
-        text: format!("add {} as a voter", member.name),
-    }))
 }
 
 fn response(verdict: VoterChangeStatus, text: String) -> VoterChangeResponse {

@@ -1,22 +1,30 @@
 //! Handles `GET /v1/hosts`, which describes each host for people.
 
-use std::collections::BTreeSet;
+#[cfg(test)]
+mod tests;
 
 use axum::{
     extract::State,
     http::{HeaderMap, Uri},
     response::Response,
 };
-use chronik_core::view::check_results;
+use chronik_core::{
+    machine::zone_of,
+    membership::{ReservedTag, datacenter},
+};
+use chronik_rules::status::{HostState, Status};
 
 use crate::{
-    api::hosts::{self, Hosts},
+    api::{
+        Time,
+        hosts::{Host, HostService, Hosts},
+    },
     http::{
-        endpoints::members::to_api_members,
         request::query::Query,
         response::{IndexedResponse, json::json, problem::Problem},
         state::Api,
     },
+    snapshot::FullSnapshot,
 };
 
 pub(crate) async fn get(
@@ -31,28 +39,57 @@ pub(crate) async fn get(
     }
 
     let snapshot = api.handle.full_snapshot();
-    let status = api.handle.status(&snapshot);
-    let members = to_api_members(
-        &snapshot,
-        &snapshot.versions,
-        snapshot.membership.members.values(),
-    );
-    let server_members = snapshot.server.iter().flat_map(|server| &server.members);
-    let listed: BTreeSet<_> = server_members.filter_map(|member| member.id).collect();
+    let status = api.handle.assess(&snapshot);
 
-    let mut hosts = hosts::describe_all(members, &status, &listed);
-    for host in &mut hosts {
-        if let Some(id) = host.id
-            && let Some(usable) = snapshot.view.member(id)
-            && let Some(member) = snapshot.membership.members.get(&id)
-        {
-            host.add_offered(&usable.endpoints, &check_results::results_of(member));
-        }
-    }
+    let body = json(&to_api_hosts(&status, &snapshot));
+    Ok(IndexedResponse::with_content_etag(snapshot.membership.index, body).to_response(&headers))
+}
 
-    let body = json(&Hosts {
+fn to_api_hosts(status: &Status, snapshot: &FullSnapshot) -> Hosts {
+    let hosts = status.hosts.iter().map(|host| to_api_host(host, snapshot));
+    let mut hosts = Vec::from_iter(hosts);
+    hosts.sort_by(|one, other| alphanumeric_sort::compare_str(&one.name, &other.name));
+
+    Hosts {
         complete: snapshot.view.is_complete(),
         hosts,
+    }
+}
+
+fn to_api_host(host: &HostState, snapshot: &FullSnapshot) -> Host {
+    let member = host.id.and_then(|id| snapshot.membership.members.get(&id));
+    let version = host.id.and_then(|id| snapshot.versions.get(&id));
+
+    let services = host.services.iter().filter_map(|service| {
+        Some(HostService {
+            name: service.name.clone(),
+            addr: member?.endpoints.get(&service.name)?.clone(),
+            state: service.state,
+            failure: service.failure.map(|failure| failure.to_string()),
+        })
     });
-    Ok(IndexedResponse::with_content_etag(snapshot.membership.index, body).to_response(&headers))
+
+    let mut tags = member.map(|member| member.tags.clone()).unwrap_or_default();
+    let instance = ReservedTag::Instance.of(&tags).map(str::to_owned);
+    let zone = zone_of(&tags);
+    tags.retain(|key, _| !ReservedTag::is_internal(key));
+
+    Host {
+        id: host.id,
+        name: host.name.clone(),
+        is_local: host.id == Some(snapshot.about.id),
+        addr: member.map(|member| member.addr),
+        status: host.agent,
+        server: host.server,
+        since: host.since.map(|at| Time::at(&snapshot.about, at)),
+        role: host.role,
+        health: host.health,
+        remarks: host.remarks.iter().map(ToString::to_string).collect(),
+        datacenter: datacenter::of(&tags).map(str::to_owned),
+        zone,
+        instance,
+        version: version.map(ToString::to_string),
+        services: services.collect(),
+        tags,
+    }
 }

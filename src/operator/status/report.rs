@@ -1,20 +1,17 @@
 //! Collects the facts for the core's status function, and converts its result to the API's form.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::SocketAddr,
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
-use chronik_core::membership::{Member, MemberStatus, ReservedTag};
+use chronik_core::{membership::ReservedTag, view::View};
 use chronik_rules::{
     planner::NextStep,
     status::{
-        self, Backups, Code, Facts, LocalServer, Probe, ProbedMember, Problem, Settings, Status,
+        self, Backups, Code, Contact, Facts, LocalServer, Probe, ProbedMember, Problem, Settings,
+        Status,
     },
 };
 
-use super::{old_backups, providers, services};
+use super::{old_backups, providers, stray_hosts};
 use crate::{
     api::{
         Time,
@@ -36,26 +33,39 @@ use crate::{
         Kind, LocalServerState, PolledServerStatus, Recovery, ServerFlag, launch::data_dir::unix_ms,
     },
     services::server_list::claimed_leader,
-    snapshot::Snapshot,
+    snapshot::{FullSnapshot, Snapshot},
 };
 
 /// Everything that the agent has published.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Sources<'a> {
     pub(crate) snapshot: &'a Snapshot,
+    pub(crate) view: &'a View,
     pub(crate) state: &'a OperatorState,
     /// One copy for the whole assessment.
     pub(crate) repair: &'a RepairState,
 }
 
 /// Returns the response to `GET /v1/status`.
-pub(crate) fn current(state: &OperatorState, snapshot: &Snapshot) -> ClusterStatus {
-    let sources = Sources {
-        snapshot,
-        state,
-        repair: &state.repair.get(),
-    };
+pub(crate) fn current(state: &OperatorState, snapshot: &FullSnapshot) -> ClusterStatus {
+    let repair = state.repair.get();
+    let sources = Sources::new(snapshot, state, &repair);
     sources.describe(&sources.assess())
+}
+
+pub(crate) fn assess(state: &OperatorState, snapshot: &FullSnapshot) -> Status {
+    Sources::new(snapshot, state, &state.repair.get()).assess()
+}
+
+impl<'a> Sources<'a> {
+    fn new(snapshot: &'a FullSnapshot, state: &'a OperatorState, repair: &'a RepairState) -> Self {
+        Self {
+            snapshot,
+            view: &snapshot.view,
+            state,
+            repair,
+        }
+    }
 }
 
 impl Sources<'_> {
@@ -63,9 +73,11 @@ impl Sources<'_> {
     pub(crate) fn assess(self) -> Status {
         let Self {
             snapshot,
+            view,
             state,
             repair,
         } = self;
+        let inputs = state.status.get();
         let backup_link = state.backup.link.as_ref();
         let store = backup_link.map(|link| link.state().clone());
         let is_supervised = state.turns.is_supervised(now());
@@ -76,7 +88,7 @@ impl Sources<'_> {
             membership: &snapshot.membership,
             bootstrap: &snapshot.founding,
             quorum: &snapshot.quorum,
-            voter_list: &state.status.get().voter_list,
+            voter_list: &inputs.voter_list,
             encryption: &snapshot.encryption,
             verdict: repair.verdict.current.as_ref().map(|(verdict, _)| verdict),
             leadership: status::Leadership {
@@ -97,39 +109,21 @@ impl Sources<'_> {
                 has_snapshots: backup_link.is_some_and(|link| link.snapshots.is_some()),
                 unix_ms: unix_ms(),
             }),
-            silent_seeds: self.unresponsive_seeds().into_iter().collect(),
+            contact: Contact {
+                view,
+                silent_seeds: snapshot.silent_seeds(),
+                unreachable: &inputs.unreachable,
+                is_unreached: inputs.is_unreached,
+                renewal_refusal: inputs.renewal_refusal,
+            },
             settings: Settings {
                 platform: kubernetes::platform(),
                 has_providers: !snapshot.discovery.providers.is_empty(),
-                repairs: !state.status.get().is_repair_off,
-                statefulset: state
-                    .status
-                    .get()
-                    .statefulset
-                    .clone()
-                    .zip(state.cloud.get().replicas),
+                repairs: !inputs.is_repair_off,
+                statefulset: inputs.statefulset.clone().zip(state.cloud.get().replicas),
             },
             standalone: self.standalone_problems(),
         })
-    }
-
-    /// Returns the seeds other than this agent, for as long as it has been in contact with no other agent.
-    fn unresponsive_seeds(self) -> Vec<SocketAddr> {
-        let Snapshot {
-            about,
-            discovery,
-            joined,
-            ..
-        } = self.snapshot;
-        if *joined {
-            return Vec::new();
-        }
-
-        let seeds = discovery.providers.iter().flat_map(|report| &report.addrs);
-        seeds
-            .copied()
-            .filter(|addr| ![about.advertised, about.bound].contains(addr))
-            .collect()
     }
 
     /// Returns the problems and notes that the shell finds itself, and that the core only passes on.
@@ -138,6 +132,7 @@ impl Sources<'_> {
             snapshot,
             state,
             repair,
+            ..
         } = self;
         let me = self.own_name();
         let leave_obstacle = state.launch.leave_obstacle(now());
@@ -155,13 +150,8 @@ impl Sources<'_> {
         problems.extend(state.tls.get().tls.problems.clone());
         problems.extend(state.tls.get().secret_notes.clone());
         problems.extend(self.auto_scaling_notes());
-        problems.extend(services::problems(snapshot));
-        if state.status.get().is_cut_off && snapshot.has_only_agents() {
-            problems.push(services::cut_off(&me));
-        }
+        problems.extend(stray_hosts::note(snapshot));
         problems.extend(self.lagging_hosts());
-        problems.extend(self.unreached_problem());
-        problems.extend(self.unreachable_members());
         problems.extend(state.space.defragmenter().notes(&me, now()));
 
         if let Some(why) = leave_obstacle {
@@ -207,46 +197,6 @@ impl Sources<'_> {
             notes.push(Problem::note(Code::AutoScalingFailed, Some(&me), message).with_fix(fix));
         }
         notes
-    }
-
-    /// Returns a problem if the other hosts do not reach this agent, as on a container bridge without hairpin NAT.
-    fn unreached_problem(self) -> Option<Problem> {
-        if !self.state.status.get().is_unreached {
-            return None;
-        }
-
-        let me = self.own_name();
-        let addr = self.snapshot.about.advertised;
-        let port = addr.port();
-        let message = format!(
-            "no other host reaches {me} at its address {addr}, which is not among the seeds"
-        );
-        let fix = format!(
-            "on a container bridge, publish port {port} for UDP and TCP and start the agent with \
-             --advertise HOST_IP:PUBLISHED_PORT, or use the host's network; otherwise open that port"
-        );
-        Some(Problem::new(Code::MemberUnreachable, Some(&me), message).with_fix(fix))
-    }
-
-    /// Returns a problem for each member whose messages arrive, but which cannot be reached at its advertised address.
-    fn unreachable_members(self) -> Vec<Problem> {
-        let unreachable = &self.state.status.get().unreachable;
-        let members = unreachable
-            .iter()
-            .filter_map(|id| self.snapshot.membership.members.get(id));
-
-        let problem = |member: &Member| {
-            let Member { addr, metadata, .. } = member;
-            let name = metadata.name.as_str();
-            let message = format!(
-                "{name} sends messages, but this host cannot reach it at its address {addr}"
-            );
-            Problem::new(Code::MemberUnreachable, Some(name), message).with_fix(format!(
-                "start the agent of {name} with an --advertise address \
-                 that the others can reach, or open that port for UDP and TCP"
-            ))
-        };
-        members.map(problem).collect()
     }
 
     /// Returns the problems of hosts whose secrets differ, or whose servers still trust a retired CA.
@@ -362,35 +312,12 @@ impl Sources<'_> {
                 .link
                 .as_ref()
                 .map(|link| self.backup_status(link)),
-            counts: self.agent_counts(status),
+            counts: AgentCounts {
+                agents: status.counts.known,
+                agents_alive: status.counts.alive,
+            },
             discovery: providers.collect(),
             problems: problems.collect(),
-        }
-    }
-
-    fn agent_counts(self, status: &Status) -> AgentCounts {
-        let membership = &self.snapshot.membership;
-        let agents_alive = membership.active().count();
-
-        let members = membership.members.values();
-        let mut failed: Vec<_> = members
-            .filter(|member| member.status == MemberStatus::Failed)
-            .collect();
-        // An agent that has restarted without its state leaves a failed member at its own address.
-        if !failed.is_empty() {
-            let live_addrs: BTreeSet<_> = membership.active().map(|member| member.addr).collect();
-            let has_vote = |member: &Member| {
-                status
-                    .voters
-                    .iter()
-                    .any(|voter| voter.id == Some(member.id))
-            };
-            failed.retain(|member| !live_addrs.contains(&member.addr) || has_vote(member));
-        }
-
-        AgentCounts {
-            agents: agents_alive + failed.len(),
-            agents_alive,
         }
     }
 

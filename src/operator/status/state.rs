@@ -2,7 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use chronik_core::{node::NodeId, succession::VoterListReport};
+use chronik_core::{
+    node::NodeId,
+    succession::{RenewalRefused, VoterListReport},
+};
 use chronik_rules::status::Problem;
 
 use crate::{
@@ -26,9 +29,9 @@ impl StatusInputs {
         self.state.get()
     }
 
-    pub(crate) fn set_cut_off(&self, is_cut_off: bool) {
-        if self.get().is_cut_off != is_cut_off {
-            self.state.update(|state| state.is_cut_off = is_cut_off);
+    pub(crate) fn set_renewal_refusal(&self, refusal: Option<RenewalRefused>) {
+        if self.get().renewal_refusal != refusal {
+            self.state.update(|state| state.renewal_refusal = refusal);
         }
     }
 
@@ -59,8 +62,8 @@ pub(crate) struct StatusState {
     pub(crate) replace_after: Option<Duration>,
     /// Published just before each snapshot.
     pub(crate) voter_list: VoterListReport,
-    /// True if the agent's view of the members is incomplete, because it has lost contact.
-    pub(crate) is_cut_off: bool,
+    /// Why `voters renew` would be refused.
+    pub(crate) renewal_refusal: Option<RenewalRefused>,
     /// True if no provider lists this agent's address, and no peer on another host has reached it there.
     pub(crate) is_unreached: bool,
     pub(crate) statefulset: Option<String>,

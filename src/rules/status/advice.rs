@@ -2,6 +2,8 @@
 
 use chronik_core::node::NodeId;
 
+use super::command::Command;
+
 /// Maximum number of names in one message.
 const MAX_NAMES: usize = 5;
 
@@ -24,6 +26,11 @@ pub enum Advice {
     Replace {
         voter: String,
         host: String,
+    },
+    /// Run `command` on this host, under a `condition` that only the operator can judge.
+    Run {
+        condition: String,
+        command: Command,
     },
     /// Loses data. The operator must first verify what the agents cannot.
     LastResort {
@@ -85,9 +92,12 @@ pub enum LastResort {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Platform {
+    /// The agent runs as a systemd service.
     #[default]
     Host,
     Pod,
+    /// The agent was started in another way, such as in a container or by hand.
+    Other,
 }
 
 impl Advice {
@@ -113,6 +123,16 @@ impl Advice {
         match (self, other) {
             (Self::On(task, _), Self::On(other_task, _)) => task == other_task,
             _ => self == other,
+        }
+    }
+}
+
+impl Command {
+    /// Returns the advice to run this command under a `condition`, such as "if this persists".
+    pub(super) fn only_if(self, condition: impl Into<String>) -> Advice {
+        Advice::Run {
+            condition: condition.into(),
+            command: self,
         }
     }
 }
@@ -163,6 +183,7 @@ impl Platform {
             Advice::Replace { voter, host } => {
                 format!("otherwise run `chronik-agent voters replace {voter}` on {host}")
             }
+            Advice::Run { condition, command } => format!("{condition}, run {command}"),
             Advice::LastResort {
                 step,
                 unseen,
@@ -179,6 +200,11 @@ impl Platform {
     fn task(self, task: Task, hosts: &[String]) -> String {
         let first = hosts.first().map_or("", String::as_str);
         let hosts = list(hosts);
+        let start = if self == Self::Host {
+            "run `systemctl start chronik-agent`"
+        } else {
+            "start the agent"
+        };
 
         match task {
             Task::StartAgent | Task::StartHost | Task::ReachAgent | Task::ReachHost
@@ -191,19 +217,17 @@ impl Platform {
             Task::StartServer | Task::StartFirstServer | Task::ReadLog if self == Self::Pod => {
                 format!("unless it is starting, run `kubectl logs {first}` to see why it is down")
             }
-            Task::StartAgent => format!("run `systemctl start chronik-agent` on {hosts}"),
+            Task::StartAgent => format!("{start} on {hosts}"),
             Task::StartHost => {
-                format!(
-                    "run `systemctl start chronik-agent` on {hosts}, and start the server there"
-                )
+                format!("{start} on {hosts}, and start the server there")
             }
             Task::ReachAgent => format!(
                 "check the network and the firewall between this host and {hosts}; if an agent \
-                 there is stopped, run `systemctl start chronik-agent` on its host"
+                 there is stopped, {start} on its host"
             ),
             Task::ReachHost => format!(
                 "check the network and the firewall between this host and {hosts}; if an agent \
-                 there is stopped, run `systemctl start chronik-agent` on its host, and start the server"
+                 there is stopped, {start} on its host, and start the server"
             ),
             Task::StartServer => {
                 format!("start the server on {hosts}, or restart it if it is already running")
@@ -321,6 +345,20 @@ pub fn list(names: &[String]) -> String {
         }
         Some(_) | None => names.join(", "),
     }
+}
+
+/// Returns the name for a problem's `node`, which it has only if it concerns one host.
+pub fn only_host(names: &[String]) -> Option<&str> {
+    match names {
+        [name] => Some(name),
+        _ => None,
+    }
+}
+
+/// Sorts names as people do: host-2 before host-10.
+pub(super) fn sorted(mut names: Vec<String>) -> Vec<String> {
+    alphanumeric_sort::sort_str_slice(&mut names);
+    names
 }
 
 pub(super) fn plural(count: usize, noun: &str) -> String {

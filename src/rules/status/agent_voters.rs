@@ -6,11 +6,12 @@ use chronik_core::{
     bootstrap::{Cluster, Reason},
     membership::{ReservedTag, held_back::HeldBack},
     problem_code::Code,
-    succession::{self, MissingCreator, Obstacle},
+    succession::{self, MissingCreator, Obstacle, RenewalRefused},
 };
 
 use super::{
     advice::{Advice, list, plural},
+    command::Command,
     problem::Problem,
     situation::{Phase, Situation},
     voters::VoterState,
@@ -35,9 +36,9 @@ pub(super) fn missing_voter_advice(
     situation: &Situation<'_>,
     cluster: &Cluster,
     voter: &VoterState,
-) -> Option<Advice> {
+) -> Vec<Advice> {
     if situation.phase != Phase::Quorate {
-        return None;
+        return Vec::new();
     }
 
     let facts = situation.facts;
@@ -45,50 +46,56 @@ pub(super) fn missing_voter_advice(
     let mut waiting: Vec<_> = succession::waiting_hosts(cluster, facts.membership).collect();
     waiting.retain(|host| succession::seeks_vote(host));
     let is_gone = facts.departure_of(voter.id).is_some();
-    let command = format!("`chronik-agent voters replace {}`", voter.name);
-    let by_hand = if waiting.is_empty() {
-        format!("start a new host and run {command}")
-    } else {
-        format!("run {command}")
+
+    if waiting.iter().any(|host| succession::replaces_voters(host)) {
+        let text = "a waiting host takes its place within seconds, unless maintenance mode is on or \
+                    a voter runs a release before 0.6.0";
+        return vec![Advice::Text(text.to_owned())];
+    }
+    if replaces_quickly(situation) {
+        let mut text = "start a new host like the others, which takes its place".to_owned();
+        if !is_gone {
+            text += &format!(", or bring back {}", voter.name);
+        }
+        return vec![Advice::Text(text)];
+    }
+
+    let timeout = report
+        .replace_after
+        .filter(|_timeout| report.refused_by.is_empty());
+    let condition = match timeout {
+        None if report.refused_by.is_empty() => never_replaced(&[situation.own_name.clone()]),
+        None => never_replaced(&report.refused_by),
+        Some(_) if is_gone && waiting.is_empty() => "to fill its seat".to_owned(),
+        Some(_) if is_gone => "unless a waiting host takes its place within seconds".to_owned(),
+        Some(_) => "if it is permanently gone".to_owned(),
     };
 
-    let text = if waiting.iter().any(|host| succession::replaces_voters(host)) {
-        "a waiting host takes its place within seconds, unless maintenance mode is on or a voter \
-         runs a release before 0.6.0"
-            .to_owned()
-    } else if replaces_quickly(situation) && !is_gone {
-        format!(
-            "start a new host like the others, which takes its place, or bring back {}",
-            voter.name
-        )
-    } else if replaces_quickly(situation) {
-        "start a new host like the others, which takes its place".to_owned()
-    } else if let Some(timeout) = report.replace_after
-        && report.refused_by.is_empty()
+    // The command is the next step only once a host waits, and the status then shows it.
+    if waiting.is_empty() {
+        let text = format!("{condition}, start a new host with the same --bootstrap-expect");
+        return vec![Advice::Text(text)];
+    }
+    let command = voter.id.and_then(|id| Command::replace_voter(facts, id));
+    let mut advice = Vec::from_iter(command.map(|command| command.only_if(condition)));
+
+    if let Some(timeout) = timeout
+        && !is_gone
     {
-        if !is_gone {
-            format!(
-                "if it is permanently gone, {by_hand}; a waiting host takes its place by itself \
-                 once its instance is terminated, or once no provider has listed it for {}",
-                describe_timeout(timeout)
-            )
-        } else if waiting.is_empty() {
-            "start a new host with the same --bootstrap-expect, which takes its place".to_owned()
-        } else {
-            format!(
-                "a waiting host takes its place within seconds; if it does not, end maintenance \
-                 mode, upgrade any agent from before 0.8.0, or {by_hand}"
-            )
-        }
-    } else {
-        let hosts = if report.refused_by.is_empty() {
-            situation.own_name.clone()
-        } else {
-            list(&report.refused_by)
-        };
-        format!("to replace it, {by_hand}, because --replace-failed is never on {hosts}")
-    };
-    Some(Advice::Text(text))
+        advice.push(Advice::Text(format!(
+            "a waiting host takes its place by itself once its instance is terminated, or once no \
+             provider has listed it for {}",
+            describe_timeout(timeout)
+        )));
+    }
+    advice
+}
+
+fn never_replaced(hosts: &[String]) -> String {
+    format!(
+        "to replace it although --replace-failed is never on {}",
+        list(hosts)
+    )
 }
 
 /// Returns the problem of a live voter whose server may not start because of its data.
@@ -177,8 +184,8 @@ pub(super) fn vacancy(situation: &Situation<'_>) -> Option<Problem> {
     let target = facts.voter_list.target_size;
     if facts.voter_list.lacks_majority {
         let message = "most voters have new agents, so no seat can move";
-        let fix = "run `chronik-agent voters renew` on any one host, which keeps the cluster and its data";
-        return Some(Problem::new(Code::BelowTarget, None, message).with_fix(fix));
+        let problem = Problem::new(Code::BelowTarget, None, message);
+        return Some(problem.with(renew_unless_refused(situation, "to free their seats")));
     }
     if cluster.voters.len() >= target {
         return None;
@@ -188,17 +195,16 @@ pub(super) fn vacancy(situation: &Situation<'_>) -> Option<Problem> {
         "the cluster has {} of its {target} voters",
         cluster.voters.len()
     );
-    let fix = match succession::waiting_hosts(cluster, facts.membership)
-        .find(|host| succession::seeks_vote(host))
-    {
-        Some(host) => format!(
-            "if this persists, run `chronik-agent voters add {}`",
-            host.name
+    let waiting = succession::waiting_hosts(cluster, facts.membership)
+        .find(|host| succession::seeks_vote(host));
+    let advice = match waiting.and_then(|host| Command::add_voter(facts, host.id)) {
+        Some(command) => command.only_if("if this persists"),
+        None => Advice::Text(
+            "start a new host like the others, or lower --bootstrap-expect on every voter"
+                .to_owned(),
         ),
-        None => "start a new host like the others, or lower --bootstrap-expect on every voter"
-            .to_owned(),
     };
-    Some(Problem::new(Code::BelowTarget, None, message).with_fix(fix))
+    Some(Problem::new(Code::BelowTarget, None, message).with([advice]))
 }
 
 /// Returns a note if some hosts could start a new list of voters without asking others that may hold a vote.
@@ -241,7 +247,7 @@ pub(super) fn lost_quorum(situation: &Situation<'_>) -> Problem {
 
     Problem::new(Code::QuorumLost, None, "most voters are out of reach")
         .with(steps.into_iter().map(Advice::Text))
-        .with([renew_advice()])
+        .with(renew_advice(situation))
 }
 
 /// Returns what blocks a new list of voters, if the agents could start one at all.
@@ -295,10 +301,25 @@ fn describe_obstacle(situation: &Situation<'_>, obstacle: &Obstacle) -> String {
 }
 
 /// Returns the command that gives the seats of a lost majority to the waiting hosts.
-pub(super) fn renew_advice() -> Advice {
-    Advice::Text(
-        "only if you have verified that the missing voters are permanently gone, run \
-         `chronik-agent voters renew` on any one host, which keeps the cluster and its data"
-            .to_owned(),
-    )
+pub(super) fn renew_advice(situation: &Situation<'_>) -> Option<Advice> {
+    let condition = "only if you have verified that the missing voters are permanently gone";
+    renew_unless_refused(situation, condition)
+}
+
+/// Returns the advice to run `voters renew` under `condition`, or the step that must come before it.
+fn renew_unless_refused(situation: &Situation<'_>, condition: &str) -> Option<Advice> {
+    if let Some(command) = Command::renew_voters(situation.facts) {
+        return Some(command.only_if(condition));
+    }
+
+    let step = match situation.facts.contact.renewal_refusal? {
+        RenewalRefused::NoHosts(size) => format!("start a new host with --bootstrap-expect {size}"),
+        RenewalRefused::StillRunning => {
+            "stop their instances, which the cloud still lists as running".to_owned()
+        }
+        RenewalRefused::Untrusted => "check the status on another host".to_owned(),
+        RenewalRefused::Starting => "check the status again in ten seconds".to_owned(),
+        RenewalRefused::NoCluster | RenewalRefused::ListedByServer => return None,
+    };
+    Some(Advice::Text(format!("{condition}, {step}")))
 }

@@ -11,7 +11,7 @@ use chronik_core::{
 
 use super::{
     advice::{Advice, LastResort, Task, list},
-    agent_voters, failed_members, pending_recovery,
+    agent_voters, host_problems, pending_recovery,
     problem::{Problem, first_step_for},
     situation::{Phase, Situation},
     voter_problems::{is_about_voter, scale_up},
@@ -282,7 +282,7 @@ fn last_resort_advice(situation: &Situation<'_>, outage: Outage<'_>) -> Vec<Advi
     let agents_alive = situation.voters.iter().filter(|voter| voter.is_in_contact);
     let has_lost_agents = agents_alive.count() <= situation.voters.len() / 2;
     if has_lost_agents && situation.facts.cluster_of_agents().is_some() {
-        return vec![agent_voters::renew_advice()];
+        return Vec::from_iter(agent_voters::renew_advice(situation));
     }
 
     let Outage {
@@ -659,13 +659,21 @@ fn is_health_in_doubt(situation: &Situation<'_>, listed: &[Problem]) -> bool {
 /// Returns the problem of a cluster that is used only for discovery: its failed agents or, if there are none, its
 /// silent seeds.
 fn gossip_problem(situation: &Situation<'_>) -> Option<Problem> {
-    failed_members::problem(situation, &[]).or_else(|| silent_seeds(situation, Code::NoContact))
+    host_problems::failed_members(situation, &[])
+        .or_else(|| silent_seeds(situation, Code::NoContact))
 }
 
 /// Returns a problem with this `code` that names the seeds, if this agent has reached none of them. The fix mentions
 /// the gossip key, because an agent does not answer a host with another key, which looks like a fault of the network.
 pub(super) fn silent_seeds(situation: &Situation<'_>, code: Code) -> Option<Problem> {
-    let seeds = Vec::from_iter(situation.facts.silent_seeds.iter().map(ToString::to_string));
+    let seeds = Vec::from_iter(
+        situation
+            .facts
+            .contact
+            .silent_seeds
+            .iter()
+            .map(ToString::to_string),
+    );
     let seed = seeds.first()?;
 
     let key = if situation.facts.has_key() {

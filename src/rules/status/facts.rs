@@ -13,7 +13,8 @@ use chronik_core::{
     node::NodeId,
     quorum::Quorum,
     shared_state::verdict::Verdict,
-    succession::{Departure, VoterListReport},
+    succession::{Departure, RenewalRefused, VoterListReport},
+    view::View,
     wire::{EncryptionStatus, ForeignSender},
 };
 
@@ -45,11 +46,38 @@ pub struct Facts<'a> {
     pub server: Option<LocalServer>,
     pub launcher: Launcher,
     pub backups: Option<Backups<'a>>,
-    /// The seeds, as long as this agent has reached no other agent.
-    pub silent_seeds: Vec<SocketAddr>,
+    pub contact: Contact<'a>,
     pub settings: Settings,
     /// The problems that depend on no other fact, such as a failing provider.
     pub standalone: Vec<Problem>,
+}
+
+/// What this agent knows about its contact with the others, beyond the member list.
+#[derive(Debug)]
+pub struct Contact<'a> {
+    /// The members and endpoints that clients are offered.
+    pub view: &'a View,
+    /// The seeds, as long as this agent has reached no other agent.
+    pub silent_seeds: Vec<SocketAddr>,
+    /// The members whose messages arrive, but that nothing reaches at their advertised address.
+    pub unreachable: &'a [NodeId],
+    /// True if no provider lists this agent's address, and no peer on another host has reached it there.
+    pub is_unreached: bool,
+    /// Why `voters renew` would be refused now.
+    pub renewal_refusal: Option<RenewalRefused>,
+}
+
+impl<'a> Contact<'a> {
+    /// Returns the facts of an agent that knows of no trouble beyond `view`.
+    pub fn new(view: &'a View) -> Self {
+        Self {
+            view,
+            silent_seeds: Vec::new(),
+            unreachable: &[],
+            is_unreached: false,
+            renewal_refusal: None,
+        }
+    }
 }
 
 /// What `exec` has reported.

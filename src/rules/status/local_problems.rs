@@ -202,7 +202,7 @@ fn reason_problem(situation: &Situation<'_>, reason: &Reason) -> Option<Problem>
         return None;
     }
     // An agent that has found no other is better served by the names of the seeds that do not respond.
-    if *reason == Reason::Alone && !facts.silent_seeds.is_empty() {
+    if *reason == Reason::Alone && !facts.contact.silent_seeds.is_empty() {
         return silent_seeds(situation, code);
     }
 

@@ -11,12 +11,14 @@ use chronik_core::{
         verdict::{Finding, NextStep},
     },
     succession::Departure,
+    view::Completeness,
 };
 
 use super::{
     advice::{Advice, Task},
     condition::condition_of,
     facts::Facts,
+    hosts::{self, HostState},
     voters::{ServerStatus, VoterState},
 };
 use crate::{disaster_recovery::Hold, survivors};
@@ -31,6 +33,7 @@ pub(super) struct Situation<'a> {
     /// True if there is no sign of a server, so that no message may speak of one.
     pub(super) has_only_agents: bool,
     pub(super) voters: Vec<VoterState>,
+    pub(super) hosts: Vec<HostState>,
     /// The number of voters that count towards the quorum.
     pub(super) available: usize,
     /// The hosts whose servers still have a leader in the cluster that a recovery has replaced.
@@ -77,10 +80,20 @@ impl<'a> Situation<'a> {
             own_name: facts.own_name(),
             phase,
             has_only_agents: facts.has_only_agents(),
+            hosts: hosts::describe_all(facts, &voters),
             voters,
             available,
             rivals,
         }
+    }
+
+    pub(super) fn member(&self, host: &HostState) -> Option<&'a Member> {
+        self.facts.membership.members.get(&host.id?)
+    }
+
+    /// Returns true if this agent has lost contact with the others, and knows only what its own probes show.
+    pub(super) fn is_cut_off(&self) -> bool {
+        self.facts.contact.view.completeness == Completeness::CutOff
     }
 
     /// Returns the number of further voters that a quorum needs.

@@ -235,6 +235,9 @@ fn down_server(situation: &Situation<'_>, voter: &VoterState) -> Problem {
         if agent_voters::replaces_quickly(situation) && situation.has_only_agents {
             problem.advice.clear();
         }
+        if problem.advice.is_empty() && situation.phase == Phase::NoQuorum {
+            return problem.with_fix("restore the quorum, so that another host can take its seat");
+        }
         return problem.with(agent_voters::missing_voter_advice(
             situation, cluster, voter,
         ));

@@ -83,6 +83,62 @@ pub enum Progress {
     Unknown,
 }
 
+/// The state and the progress of a voter's server, in the words of the commands and the status page.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ServerSummary {
+    /// The server runs.
+    Up,
+    /// The server runs, but nothing confirms that it replicates.
+    Unverified,
+    /// The server lags behind the leader.
+    Behind,
+    /// The server responds, but does not replicate.
+    Stalled,
+    /// The server has not started yet.
+    NotStarted,
+    /// The server does not respond.
+    Down,
+    /// The server has lost its data.
+    DataLost,
+    /// There is no server, or nothing is known about it.
+    Unknown,
+}
+
+impl ServerSummary {
+    pub fn of(server: ServerStatus, progress: Option<Progress>, is_leader: bool) -> Self {
+        match server {
+            ServerStatus::Up if progress == Some(Progress::Stalled) => Self::Stalled,
+            ServerStatus::Up if progress == Some(Progress::Behind) => Self::Behind,
+            ServerStatus::Up if progress == Some(Progress::Unverified) && !is_leader => {
+                Self::Unverified
+            }
+            ServerStatus::Up => Self::Up,
+            ServerStatus::Starting => Self::NotStarted,
+            ServerStatus::Down => Self::Down,
+            ServerStatus::DataLost => Self::DataLost,
+            ServerStatus::Unknown => Self::Unknown,
+        }
+    }
+
+    pub fn is_running(self) -> bool {
+        matches!(self, Self::Up | Self::Unverified | Self::Behind)
+    }
+
+    pub fn words(self) -> &'static str {
+        match self {
+            Self::Up => "up",
+            Self::Unverified => "up (unverified)",
+            Self::Behind => "behind",
+            Self::Stalled => "stalled",
+            Self::NotStarted => "not started",
+            Self::Down => "down",
+            Self::DataLost => "data lost",
+            Self::Unknown => "unknown",
+        }
+    }
+}
+
 impl VoterState {
     /// Returns true if it counts towards the failures tolerated.
     pub fn is_dependable(&self) -> bool {

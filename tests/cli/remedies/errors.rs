@@ -51,7 +51,7 @@ fn coverage_table() -> Vec<(&'static str, MessageCoverage)> {
             Test("status_gives_the_command_when_the_creator_is_lost"),
         ),
         ("the agents keep as many voters as", succeeded()),
-        ("the cluster keeps its {} voters", succeeded()),
+        ("the cluster keeps its {0} voters", succeeded()),
         ("Fix what `chronik-agent discovery` shows", Informational),
         (
             "`chronik-agent status` checks the servers themselves",
@@ -78,8 +78,8 @@ fn coverage_table() -> Vec<(&'static str, MessageCoverage)> {
             Test("vote_of_a_host_that_leaves_for_good_passes_on_without_any_flag"),
         ),
         (
-            "`chronik-agent voters replace {}`",
-            Test("status_names_the_settings_that_keep_the_voters_as_they_are"),
+            "`chronik-agent voters replace {node}`",
+            Test("voter_failed_ends_with_a_new_host_and_the_printed_command"),
         ),
         ("{obstacle}: see `chronik-agent discovery`", Informational),
         (
@@ -124,7 +124,7 @@ fn coverage_table() -> Vec<(&'static str, MessageCoverage)> {
             Test("test_interrupted_replacement_is_finished_by_hand"),
         ),
         (
-            "if this persists, run `chronik-agent voters add {}`",
+            "`chronik-agent voters add {node}`",
             Test("test_interrupted_replacement_is_finished_by_hand"),
         ),
         ("the voters have not changed, because", succeeded()),
@@ -492,8 +492,8 @@ fn coverage_table() -> Vec<(&'static str, MessageCoverage)> {
             Test("status_names_both_clusters_of_a_split_brain"),
         ),
         (
-            "`chronik-agent forget {first}`",
-            Test("status_without_servers_reports_failed_members"),
+            "`chronik-agent forget {node}`",
+            Test("member_failed_ends_with_the_printed_command_despite_a_namesake"),
         ),
         ("`chronik-agent join {seed}` shows why", Informational),
         (

@@ -6,6 +6,7 @@
 mod client;
 pub(crate) mod host;
 pub(crate) mod oracle;
+pub(crate) mod status;
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -77,6 +78,11 @@ impl ServiceFleet {
             hosts.push(host);
         }
 
+        Self::launch(world, hosts, mutant)
+    }
+
+    fn launch(world: Simulation, hosts: Vec<WebHost>, mutant: Option<ViewMutant>) -> Self {
+        let size = hosts.len();
         let mut fleet = Self {
             world,
             hosts,
@@ -103,17 +109,21 @@ impl ServiceFleet {
     pub(crate) fn run(&mut self, time: Duration) -> Result<(), Violation> {
         let end = self.world.now + time;
         while self.world.now < end {
-            self.world.run_for(TICK);
-            for host in &mut self.hosts {
-                host.run_own_check(&mut self.world);
-            }
-            for client in self.clients.values_mut() {
-                client.step(&mut self.world, &self.hosts);
-            }
+            self.tick();
             self.oracle
                 .check_answers(&self.world, &self.hosts, &self.clients)?;
         }
         Ok(())
+    }
+
+    fn tick(&mut self) {
+        self.world.run_for(TICK);
+        for host in &mut self.hosts {
+            host.run_own_check(&mut self.world);
+        }
+        for client in self.clients.values_mut() {
+            client.step(&mut self.world, &self.hosts);
+        }
     }
 
     /// Checks what the handlers have built from their events. The fleet must be at rest.
@@ -162,6 +172,9 @@ impl ServiceFleet {
         self.hosts[host].check_once(self.world.now);
         self.world.hosts[host].metadata = Some(self.hosts[host].metadata());
         self.world.start(host);
+        if self.world.machine_mut(host).is_some() {
+            self.hosts[host].announce_metadata(&mut self.world);
+        }
 
         if host < MAX_CLIENTS {
             let client = Client::new(host, &self.world, self.mutant);
@@ -236,6 +249,14 @@ impl ServiceFleet {
         self.rewire();
     }
 
+    /// Drops the datagrams to and from exactly these hosts.
+    pub(crate) fn block_udp(&mut self, hosts: &[HostIndex]) {
+        for host in &mut self.hosts {
+            host.is_udp_blocked = hosts.contains(&host.index);
+        }
+        self.rewire();
+    }
+
     /// Makes a host's next agent advertise an address that leads to another web server, or its own again.
     pub(crate) fn misaddress(&mut self, host: HostIndex, is_misaddressed: bool) {
         self.world.crash(host);
@@ -261,6 +282,9 @@ impl ServiceFleet {
             for to in &self.hosts {
                 if !from.gossips_with(to) {
                     self.world.cut_one_way(from.index, to.index);
+                }
+                if from.is_udp_blocked || to.is_udp_blocked {
+                    self.world.network.udp_cuts.insert((from.index, to.index));
                 }
             }
         }

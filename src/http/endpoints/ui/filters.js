@@ -63,7 +63,7 @@ function containsAll(host, words) {
 
   const tags = Object.entries(host.tags).map(([key, value]) => `${key}=${value}`);
   const services = host.services.map(({ name, addr }) => `${name}=${addr}`);
-  const fields = [host.name, host.addr, host.role, host.health, host.version, locationOf(host), describe(host)];
+  const fields = [host.name, host.addr, host.instance, host.role, host.health, host.version, locationOf(host), describe(host)];
   const text = [...fields, ...tags, ...services].join(" ").toLowerCase();
 
   // A short word would occur in some random id.

@@ -97,6 +97,7 @@ function detailsRow(host, { members, status }) {
     ["Role", host.role],
     ["Zone", locationOf(host)],
     ["Address", host.addr],
+    ["Instance", host.instance],
     ["Services", lines(host.services.map(service))],
     ["Tags", lines(Object.entries(host.tags).map(([key, value]) => `${key}=${value}`))],
     ["Contact", member && !host.self && describeContact(member)],

@@ -5,9 +5,12 @@ mod golden;
 use std::{sync::Arc, time::Duration};
 
 use chronik_core::{
-    bootstrap::{Cluster, Voter},
-    membership::MemberStatus,
+    bootstrap::{Attestation, Cluster, Voter},
+    membership::{MemberStatus, Metadata, ReservedTag},
+    mode::VoterSource,
     quorum::{Quorum, QuorumStatus},
+    succession::VoterListReport,
+    view::View,
 };
 use chronik_rules::planner::{Finding, MemberState, MemberVerdict, NextStep, SharedState, Verdict};
 
@@ -15,6 +18,7 @@ use super::*;
 use crate::{
     api::status::{ClusterStatus, Health},
     http::fixture,
+    operator::status::report::Sources,
     snapshot::{ShownVerdict, Snapshot},
 };
 
@@ -158,6 +162,47 @@ fn failed_write_degrades_the_status_until_the_same_fact_is_stored() {
     assert_eq!(status(&api, &cluster()).health, Health::Healthy);
 }
 
+#[test]
+fn non_voter_down_ends_once_its_server_responds() {
+    let (api, ..) = fixture::api();
+    let mut snapshot = cluster();
+    let voters = &mut Arc::make_mut(&mut snapshot.founding).cluster;
+    voters.as_mut().unwrap().voters.pop();
+
+    for (is_up, expected) in [(false, vec!["non_voter_down"]), (true, vec![])] {
+        let summary = &mut metadata(&mut snapshot, 3).founding;
+        summary.attestation = Attestation::HoldsData;
+        summary.server_up = Some(is_up);
+
+        let status = status(&api, &snapshot);
+        assert_eq!((status.health, codes(&status)), (Health::Healthy, expected));
+    }
+}
+
+#[test]
+fn host_unlisted_ends_once_the_platform_lists_the_host() {
+    let (api, ..) = fixture::api();
+    api.handle.operator.status.set_voter_list(&VoterListReport {
+        source: VoterSource::Agents,
+        ..VoterListReport::default()
+    });
+    let mut snapshot = cluster();
+    for node in [1, 3] {
+        ReservedTag::Successor.write(&mut metadata(&mut snapshot, node).tags, Some("ready"));
+    }
+
+    for (listed, expected) in [(1, vec!["host_unlisted"]), (3, vec![])] {
+        ReservedTag::Scope.write(&mut metadata(&mut snapshot, listed).tags, Some("group"));
+
+        assert_eq!(codes(&status(&api, &snapshot)), expected);
+    }
+}
+
+fn metadata(snapshot: &mut Snapshot, node: u8) -> &mut Metadata {
+    let members = &mut Arc::make_mut(&mut snapshot.membership).members;
+    Arc::make_mut(&mut members.get_mut(&fixture::id(node)).unwrap().metadata)
+}
+
 fn show(snapshot: &Snapshot, verdict: Verdict) -> ClusterStatus {
     let (api, ..) = fixture::api();
     api.handle.operator.repair.update(|it| {
@@ -170,7 +215,13 @@ fn show(snapshot: &Snapshot, verdict: Verdict) -> ClusterStatus {
 }
 
 fn status(api: &Api, snapshot: &Snapshot) -> ClusterStatus {
-    api.handle.status(snapshot)
+    let sources = Sources {
+        snapshot,
+        view: &View::default(),
+        state: &api.handle.operator,
+        repair: &api.handle.operator.repair.get(),
+    };
+    sources.describe(&sources.assess())
 }
 
 fn codes(status: &ClusterStatus) -> Vec<&str> {

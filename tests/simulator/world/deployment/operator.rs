@@ -169,7 +169,7 @@ impl Deployment {
                 self.operator.named = named.map(|(id, _)| id.parse().unwrap());
                 self.take_last_resort(host, &LastResort::Restore, &self.voters())
             }
-            Advice::Text(_) | Advice::AwaitSuccessor(_) => None,
+            Advice::Text(_) | Advice::AwaitSuccessor(_) | Advice::Run { .. } => None,
             Advice::Replace { voter, .. }
                 if self
                     .operator

@@ -1,10 +1,10 @@
 //! Collects a host's facts for the shipped status function, and gossips what only that host knows.
 
 use chronik_core::membership::ReservedTag;
-use chronik_core::{bootstrap::Attestation, membership_rpc::ReportedServerState};
+use chronik_core::{bootstrap::Attestation, membership_rpc::ReportedServerState, view::View};
 use chronik_rules::{
     launch::{Obstacle, ObstacleKind},
-    status::{self, Backups, Facts, LocalServer, Probe, Settings, Status},
+    status::{self, Backups, Contact, Facts, LocalServer, Probe, Settings, Status},
     survivors::{self, Outlived, Position},
 };
 
@@ -86,7 +86,7 @@ impl Deployment {
                 has_snapshots: true,
                 unix_ms: self.unix_ms(),
             }),
-            silent_seeds: Vec::new(),
+            contact: Contact::new(&View::default()),
             settings: Settings {
                 repairs: self.setup.repairs,
                 ..Settings::default()

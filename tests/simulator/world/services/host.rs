@@ -1,6 +1,6 @@
 //! Simulates one web host: its service, the check that its own agent runs, and its response to a probe.
 
-use std::time::Instant;
+use std::{num::NonZeroU16, time::Instant};
 
 use chronik_core::{
     membership::{BootstrapSummary, Metadata, ReservedTag},
@@ -58,6 +58,9 @@ pub(super) struct WebHost {
     pub(super) service: Service,
     pub(super) is_isolated: bool,
     pub(super) is_gossip_blocked: bool,
+    pub(super) is_udp_blocked: bool,
+    /// The agent's `--bootstrap-expect`.
+    pub(super) expect: Option<NonZeroU16>,
     /// Its advertised address leads to another web server, as that of a container on a bridge does.
     pub(super) is_misaddressed: bool,
     /// A local proxy accepts each connection that the host opens, and only then dials the destination.
@@ -80,6 +83,8 @@ impl WebHost {
             service: Service::Working,
             is_isolated: false,
             is_gossip_blocked: false,
+            is_udp_blocked: false,
+            expect: None,
             is_misaddressed: false,
             has_mesh_proxy: false,
             is_gossip_proxied: false,
@@ -184,6 +189,14 @@ impl WebHost {
     }
 
     pub(super) fn announce_metadata(&self, world: &mut Simulation) {
+        if world.machine_mut(self.index).is_some() {
+            let tags = self.metadata().tags;
+            let own =
+                [ReservedTag::Checks, ReservedTag::CheckSpecs].map(|tag| (tag, tag.of(&tags)));
+            world.drive_machine(self.index, |machine, now| machine.set_tags(own, now));
+            return;
+        }
+
         world
             .drive_gossip(self.index, |gossip, now| {
                 gossip.set_metadata(self.metadata(), now)
@@ -214,7 +227,7 @@ impl WebHost {
         Metadata {
             name: self.name.parse().unwrap(),
             role: Role::Server,
-            expect: None,
+            expect: self.expect,
             endpoints,
             tags,
             founding: BootstrapSummary::default(),

@@ -1,0 +1,135 @@
+//! Finds the endpoints that are out of service on some or all of their hosts, and the hosts that are draining.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use chronik_core::{node::EndpointName, problem_code::Code};
+
+use super::{
+    advice::{Advice, list, only_host, sorted},
+    hosts::{HostState, Remark},
+    problem::Problem,
+    services::{self, ServiceState},
+    situation::Situation,
+};
+
+/// The hosts that are expected to serve one endpoint.
+#[derive(Debug, Default)]
+struct EndpointHosts {
+    offered: usize,
+    failing: Vec<String>,
+    /// The ways in which those checks fail, as far as their agents say.
+    failures: BTreeSet<String>,
+    /// The hosts whose agents have failed or are out of reach, and whose services show no sign of life.
+    absent: Vec<String>,
+}
+
+/// Returns at most one problem for each endpoint, and one note for all draining hosts.
+pub(super) fn problems(situation: &Situation<'_>) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    for (endpoint, hosts) in hosts_by_endpoint(situation) {
+        problems.extend(endpoint_problem(situation, endpoint, hosts));
+    }
+
+    problems.extend(draining_note(&situation.hosts));
+    problems
+}
+
+fn hosts_by_endpoint<'a>(
+    situation: &'a Situation<'_>,
+) -> BTreeMap<&'a EndpointName, EndpointHosts> {
+    let mut endpoints = BTreeMap::<_, EndpointHosts>::new();
+    for host in &situation.hosts {
+        for service in &host.services {
+            let hosts = endpoints.entry(&service.name).or_default();
+            match service.state {
+                ServiceState::Passing | ServiceState::Unchecked => hosts.offered += 1,
+                ServiceState::Failing => {
+                    hosts.failing.push(host.name.clone());
+                    hosts
+                        .failures
+                        .extend(service.failure.map(|failure| failure.to_string()));
+                }
+                ServiceState::Unknown if !is_out_on_purpose(situation, host) => {
+                    hosts.absent.push(host.name.clone());
+                }
+                ServiceState::Unknown | ServiceState::Draining | ServiceState::Down => {}
+            }
+        }
+    }
+    endpoints
+}
+
+fn is_out_on_purpose(situation: &Situation<'_>, host: &HostState) -> bool {
+    host.has_departed() || situation.member(host).is_some_and(services::is_draining)
+}
+
+/// An endpoint degrades the cluster only if no host offers it, because some host is out of service in every rollout.
+/// With servers, their own checks decide the health.
+fn endpoint_problem(
+    situation: &Situation<'_>,
+    endpoint: &EndpointName,
+    hosts: EndpointHosts,
+) -> Option<Problem> {
+    let is_outage = hosts.offered == 0 && situation.has_only_agents;
+    if !hosts.failing.is_empty() {
+        return Some(failing_checks(endpoint, hosts, is_outage));
+    }
+    // An agent that is cut off has a problem of its own, and may be wrong about the others.
+    if !is_outage || hosts.absent.is_empty() || situation.is_cut_off() {
+        return None;
+    }
+
+    let absent = sorted(hosts.absent);
+    let message = format!(
+        "no host offers the endpoint {endpoint}, because it does not respond on {}",
+        list(&absent)
+    );
+    let problem = Problem::new(Code::EndpointUnavailable, None, message);
+    Some(problem.with([Advice::BringBack(1, absent)]))
+}
+
+fn failing_checks(endpoint: &EndpointName, hosts: EndpointHosts, is_outage: bool) -> Problem {
+    let failing = sorted(hosts.failing);
+    let node = only_host(&failing);
+
+    let mut failure = format!(
+        "the endpoint {endpoint} fails its check on {}",
+        list(&failing)
+    );
+    if !hosts.failures.is_empty() {
+        failure += &format!(" ({})", list(&Vec::from_iter(hosts.failures)));
+    }
+
+    let problem = if is_outage {
+        let message = format!("{failure}, and no other host offers it");
+        Problem::new(Code::EndpointFailing, node, message)
+    } else {
+        let message = format!("{failure}, so clients are not sent there");
+        Problem::note(Code::EndpointFailing, node, message)
+    };
+    problem.with_fix(format!(
+        "make the service on {} answer its --endpoint-check at its --endpoint",
+        list(&failing)
+    ))
+}
+
+fn draining_note(hosts: &[HostState]) -> Option<Problem> {
+    let draining = hosts
+        .iter()
+        .filter(|host| host.remarks.contains(&Remark::Draining));
+    let names = sorted(draining.map(|host| host.name.clone()).collect());
+    if names.is_empty() {
+        return None;
+    }
+
+    let verb = if names.len() == 1 { "is" } else { "are" };
+    let message = format!(
+        "{} {verb} draining, so clients are not sent there",
+        list(&names)
+    );
+    Some(Problem::note(
+        Code::HostDraining,
+        only_host(&names),
+        message,
+    ))
+}
