@@ -303,11 +303,12 @@ def aws_file(name):
 
 
 def ecs_task(directory):
-    """Returns the task definition that the guide registers from the `.env` in `directory`."""
+    """Returns the task definition that the guide registers from the `.env` in `directory`, or None if it registers none."""
     shutil.copy(REPO / "deploy/aws/ecs-task.json", directory)
     aws = """aws() { [ "$2" != register-task-definition ] || printf %s "$4"; }"""
     script = f"cd {directory}; export ACCOUNT={ACCOUNT} REGION={REGION}; {aws}; {guide('### Create the service')}"
-    return json.loads(shell(f"env -u CHRONIK_VERSION bash -c {shlex.quote(script)}"))
+    task = shell(f"env -u CHRONIK_VERSION bash -c {shlex.quote(script)}")
+    return json.loads(task) if task else None
 
 
 @pytest.mark.needs("envsubst")
@@ -326,8 +327,7 @@ def test_recipes_keep_the_clusters_version(tmp_path, expected):
 def test_recipes_demand_a_version(tmp_path):
     """An `.env` from release 0.5.0 records no version."""
     (tmp_path / ".env").write_text("GOSSIP_KEY=a\nCHRONIK_ADMIN_API_KEY=b\n")
-    with pytest.raises(AssertionError, match="CHRONIK_VERSION: put it into .env"):
-        ecs_task(tmp_path)
+    assert ecs_task(tmp_path) is None
 
     for file in ("deploy/chronik/compose.yaml", "deploy/aws/chronik-host.yaml"):
         shutil.copy(REPO / file, tmp_path / "compose.yaml")
