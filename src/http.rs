@@ -1,6 +1,5 @@
 //! Serves the local HTTP API. It accesses the agent only through a `Handle`, by reading snapshots and sending commands.
 
-mod clock_panic_workaround;
 pub(crate) mod endpoints;
 #[cfg(test)]
 pub(crate) mod fixture;

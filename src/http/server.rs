@@ -21,7 +21,6 @@ use tokio::{
 use tokio_io_timeout::TimeoutStream;
 
 use super::{
-    clock_panic_workaround,
     limits::{
         DRAIN_TIMEOUT, EVICTION_GRACE, EVICTION_THRESHOLD, HEAD_TIMEOUT, MAX_HEAD_BYTES,
         MAX_HEADERS, WRITE_TIMEOUT,
@@ -126,24 +125,6 @@ async fn serve_client(
     stream
         .as_mut()
         .set_write_timeout_pinned(Some(WRITE_TIMEOUT));
-
-    // hyper panics if the system clock is out of range, so one request is served without it. This path does not watch
-    // for the shutdown.
-    if clock_panic_workaround::is_needed() {
-        let evicted = async {
-            eviction.await.ok();
-            tokio::time::sleep(EVICTION_GRACE).await;
-        };
-        // Boxed, so that ordinary connections do not pay for its memory.
-        Box::pin(async {
-            tokio::select! {
-                _ = clock_panic_workaround::serve(stream, info, middleware) => {}
-                () = evicted => {}
-            }
-        })
-        .await;
-        return;
-    }
 
     let mut builder = http1::Builder::new();
     builder

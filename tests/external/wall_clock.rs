@@ -1,7 +1,7 @@
 //! Tests wall clock jumps of a day back and a year forward under a running agent. The agent uses the monotonic clock,
 //! so no member is declared failed, no vote is lost, and timestamps in responses stay consistent with its start time.
 
-use std::{fs, process::Command, time::Duration};
+use std::{fs, time::Duration};
 
 use jiff::Timestamp;
 
@@ -190,60 +190,6 @@ fn wall_clock_jumps_change_neither_membership_nor_decision() {
                 agent.log()
             );
         }
-    }
-}
-
-/// Times outside the range that the API can show are clamped to its ends.
-#[test]
-#[ignore = "needs faketime: tests/run --all"]
-fn api_and_cli_work_before_1970_and_after_9999() {
-    let preload = format!("LD_PRELOAD={}", libfaketime());
-    for (clock, shown) in [
-        ("FAKETIME=@1969-12-01 00:00:00", "1970-01-01T"),
-        ("FAKETIME=+8100y", "9999-12-30T"),
-    ] {
-        let wrapper = ["env", &preload, clock, "FAKETIME_DONT_FAKE_MONOTONIC=1"];
-        let mut agent = AgentProcess::launch_wrapped(
-            &wrapper,
-            TestDir::new(),
-            &["--bind", "127.0.0.1:0", "--bootstrap-expect", "3"],
-        );
-
-        for path in [
-            "/livez",
-            "/metrics",
-            "/v1/members",
-            "/v1/bootstrap",
-            "/v1/discovery",
-        ] {
-            assert_eq!(agent.get(path).status(), 200, "{clock}: {path}");
-        }
-        let myself = agent.get("/v1/self").json();
-        let started = myself["started"].as_str().unwrap();
-        assert!(started.starts_with(shown), "{clock}: {started}");
-
-        // The commands run with the same clock. The lone agent cannot bootstrap, so `wait` times out.
-        let cli = |args: &[&str]| {
-            let mut command = Command::new("env");
-            command
-                .args(wrapper)
-                .arg(env!("CARGO_BIN_EXE_chronik-agent"))
-                .args(args)
-                .arg(agent.http_flag());
-            command.output().unwrap()
-        };
-        let waited =
-            String::from_utf8(cli(&["wait", "--for", "bootstrap", "--timeout", "4s"]).stderr)
-                .unwrap();
-        assert!(waited.contains("waiting"), "{clock}: {waited}");
-        assert!(!waited.contains("panicked"), "{clock}: {waited}");
-
-        for command in ["members", "leave"] {
-            let output = cli(&[command]);
-            assert!(output.status.success(), "{clock}, {command}: {output:?}");
-        }
-        assert_eq!(agent.wait_for_exit(), 0, "{clock}");
-        assert!(!agent.log().contains("panicked"), "{}", agent.log());
     }
 }
 
