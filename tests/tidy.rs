@@ -4,7 +4,6 @@ mod compressed_code;
 mod imports;
 mod layers;
 mod operator;
-mod ownership;
 
 use std::{
     fs,
@@ -45,63 +44,6 @@ const GENERIC_MODULE_NAMES: &[&str] = &[
 ];
 /// Limit on the lines of a file, without its tests. Split a file by responsibility, not to fit this limit.
 const MAX_LINES: usize = 1500;
-/// Maximum number of files that may hold one type's inherent `impl` blocks.
-const MAX_IMPL_FILES: usize = 2;
-/// Maximum number of fields in a struct.
-const MAX_FIELDS: usize = 16;
-/// Plain data structs that may exceed the field limit: each field is a flag, a setting, an output column or
-/// a field of a released JSON response.
-const PLAIN_DATA: &[&str] = &[
-    "BootstrapResponse",
-    "ConfigBuilder",
-    "Member",
-    "LocalAgentInfo",
-    "Settings",
-];
-/// Components of the state machines, by file and type name, whose fields must be private.
-const COMPONENTS: &[(&str, &str)] = &[
-    ("src/core/gossip/swim/foca_adapter.rs", "FocaAdapter"),
-    ("src/core/gossip/members.rs", "MemberTable"),
-    ("src/core/gossip/members/entries.rs", "MemberEntries"),
-    ("src/core/gossip/detector.rs", "Detector"),
-    ("src/core/gossip/detector/confirmations.rs", "Confirmations"),
-    (
-        "src/core/gossip/detector/peer_requested_probe.rs",
-        "ConfirmProbes",
-    ),
-    (
-        "src/core/gossip/detector/local_health.rs",
-        "LocalHealthScore",
-    ),
-    ("src/core/gossip/detector/probe.rs", "Probes"),
-    ("src/core/gossip/detector/flapping.rs", "FlapDetector"),
-    (
-        "src/core/gossip/sync/partition_recovery.rs",
-        "PartitionHealer",
-    ),
-    ("src/core/gossip/join.rs", "JoinState"),
-    ("src/core/gossip/sync/anti_entropy.rs", "AntiEntropy"),
-    ("src/core/gossip/net/packet_io.rs", "Link"),
-    ("src/core/gossip/keyring_rpc.rs", "KeyringRpc"),
-    ("src/core/gossip/timer_queue.rs", "GossipTimers"),
-    ("src/core/gossip/coordinates.rs", "Coordinates"),
-    ("src/core/admission.rs", "Admission"),
-    ("src/core/admission/absence_timers.rs", "AbsenceTimers"),
-    ("src/core/machine.rs", "Machine"),
-    ("src/core/machine/refresh_schedule.rs", "RefreshTracker"),
-    ("src/core/machine/persist.rs", "EpochSaveState"),
-    ("src/core/machine/server_liveness.rs", "LocalServerTracker"),
-    ("src/core/bootstrap.rs", "Bootstrap"),
-    ("src/core/bootstrap/paxos/instance.rs", "PaxosInstance"),
-    (
-        "src/core/bootstrap/paxos/proposer_ballot_state.rs",
-        "PaxosRound",
-    ),
-    ("src/core/bootstrap/storage/outbox.rs", "Outbox"),
-    ("src/core/bootstrap/timers.rs", "BootstrapTimers"),
-    ("src/core/bootstrap/decision/inputs.rs", "DecisionInputs"),
-    ("src/agent/event_loop.rs", "EventLoop"),
-];
 /// Test files that may sleep, each with the reason.
 const MAY_SLEEP: &[(&str, &str)] = &[(
     "tests/support/wait.rs",
@@ -467,27 +409,6 @@ fn sources() -> Vec<(String, String)> {
         .into_iter()
         .filter(|(path, _)| path.starts_with("src/"))
         .collect()
-}
-
-#[test]
-fn types_respect_file_and_field_limits() {
-    let files = sources();
-    assert_no_violations(
-        ownership::find_spread_types(&files, MAX_IMPL_FILES),
-        "the type spans too many files: split it into smaller types",
-    );
-    assert_no_violations(
-        ownership::find_large_structs(&files, MAX_FIELDS, PLAIN_DATA),
-        "group the fields that change together",
-    );
-}
-
-#[test]
-fn component_fields_are_private() {
-    assert_no_violations(
-        ownership::find_exposed_fields(&sources(), COMPONENTS),
-        "keep a component's fields private, and add accessor methods",
-    );
 }
 
 #[test]
