@@ -1,11 +1,9 @@
-//! Tests with external dependencies: proxies, a browser, name servers, an EC2 mock, a tracer, a clock-shifting
+//! Tests with external dependencies: proxies, a browser, name servers, a tracer, a clock-shifting
 //! library, and root privileges. They are ignored so that `cargo test` passes anywhere; `tests/run --all` provides the
 //! dependencies and runs them. A missing dependency then fails the test.
 
 mod containers;
 mod demo;
-#[cfg(feature = "aws")]
-mod discovery_aws;
 #[cfg(feature = "dns")]
 mod discovery_dns;
 mod disk_faults;

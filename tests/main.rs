@@ -29,8 +29,5 @@ mod faults;
     reason = "shared with the providers' tests, which use more of it"
 )]
 mod knot;
-#[cfg(feature = "aws")]
-#[path = "../providers/tests/moto.rs"]
-mod moto;
 mod support;
 mod tidy;

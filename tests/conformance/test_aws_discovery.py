@@ -181,3 +181,79 @@ def test_custom_endpoint_overrides_endpoint_variants(aws, instance, run_task, va
 
     del instance.env["AWS_ENDPOINT_URL"]
     assert discover(instance, f"{SPEC} endpoint={URL}")["addrs"] == expected
+
+
+def start_agent(host, flags):
+    host.commands = {"agent": f"chronik-agent {flags}"}
+    return host.start()
+
+
+def provider_status(host):
+    return host.api("/v1/discovery")["providers"][0]
+
+
+def test_instances_discover_each_other_despite_an_outage_of_ec2(aws, cluster):
+    group = Group(aws, cluster)
+    # With five servers expected and only three present, the agents poll at the maximum rate.
+    flags = f"--retry-join '{SPEC} access_key_id=any secret_access_key=hunter2' --bootstrap-expect 5"
+    first, second, _ = hosts = [start_agent(group.launch(), flags) for _ in range(3)]
+
+    def check_members():
+        for host in hosts:
+            members = host.api("/v1/members?status=alive")["members"]
+            assert {member["name"] for member in members} == {host.name for host in hosts}
+
+    def check_zones():
+        members = first.api("/v1/members")["members"]
+        assert all(member["tags"].get("zone", "").startswith(REGION) for member in members)
+
+    eventually(check_members)
+    eventually(check_zones)
+    instance = provider_status(first)["instances"][f"{second.ip}:7946"]
+    assert (instance["id"], instance["state"]) == (group.instance_ids[second], "running")
+
+    # The newcomer has no seeds: only the others can find it.
+    hosts.append(start_agent(group.launch(), ""))
+    eventually(check_members)
+    eventually(lambda: len(provider_status(first)["addrs"]) == 4)
+    known = provider_status(first)["addrs"]
+
+    aws.throttled["DescribeInstances"] = 10**6
+    eventually(lambda: provider_status(first)["error"] is not None)
+    assert provider_status(first)["addrs"] == known, "the last successful result must be kept"
+    eventually(check_members)
+
+    aws.throttled.clear()
+    eventually(lambda: provider_status(first)["failures"] == 0)
+    assert provider_status(first)["error"] is None
+    eventually(check_members)
+
+    for host in hosts:
+        assert "member-failed" not in host.log("agent")
+        shown = host.log("agent") + json.dumps([host.api("/v1/info"), host.api("/v1/discovery")])
+        assert "hunter2" not in shown
+
+
+def test_mistyped_key_gets_a_suggestion_before_startup(host):
+    result = host.run("chronik-agent --retry-join 'provider=aws tag_kye=chronik tag_value=server'")
+
+    assert result.returncode == 64
+    assert "unknown key `tag_kye` for provider=aws; did you mean `tag_key`?" in result.text
+
+
+def test_mistyped_tag_is_a_problem_and_the_right_one_is_none(instance):
+    """The right spec finds nothing but the agent's own host."""
+
+    def status_with(value):
+        spec = f"provider=aws tag_key=chronik tag_value={value} access_key_id=any secret_access_key=hunter2"
+        start_agent(instance, f"--retry-join '{spec}'")
+        eventually(lambda: provider_status(instance)["answered"] is not None)
+        status = instance.run("chronik-agent status").text
+        instance.stop()
+        return status
+
+    mistyped = status_with("Server")
+    assert mistyped.startswith("DEGRADED") and "hunter2" not in mistyped
+    assert all(part in mistyped for part in ("tag_value=Server", "finds no host", "case-sensitive"))
+
+    assert status_with("server").startswith("HEALTHY")
