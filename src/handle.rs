@@ -233,6 +233,8 @@ pub(crate) struct LoopChannels {
     /// An operator's latest request to change the voters of a cluster without a server.
     pub(crate) succession_request:
         watch::Sender<Option<chronik_core::succession::SuccessionRequest>>,
+    /// The value of `--replace-failed`, from the start and from each reload; `None` for `never`.
+    pub(crate) replace_after: watch::Sender<Option<std::time::Duration>>,
     /// True once `leave --for-good` has run, which the event loop announces.
     pub(crate) is_retiring: watch::Sender<bool>,
     /// The progress of `clone detach`, which the event loop announces.

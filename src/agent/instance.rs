@@ -259,6 +259,7 @@ impl Agent {
         handle.peers = PeersLink::new(peers_tx);
         let channels = &handle.channels;
         channels.is_draining.send_replace(is_draining);
+        channels.replace_after.send_replace(config.replace_failed.0);
         channels
             .has_started_up
             .send_replace(previous_epoch.is_some());

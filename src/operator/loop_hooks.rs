@@ -235,7 +235,6 @@ impl LoopHooks {
             .status
             .set_renewal_refusal(machine.renewal_refusal(now));
 
-        machine.set_replace_after(state.status.get().replace_after);
         state.cloud.exchange_inventory(machine, now);
 
         // A member whose instance the cloud confirms as terminated is dropped from the member list without waiting for

@@ -138,6 +138,10 @@ impl ConfigReloader {
             tracing::info!("replaced the API token");
         }
         self.levels.set(&config.log_level);
+        handle
+            .channels
+            .replace_after
+            .send_replace(config.replace_failed.0);
         self.sources = sources;
 
         // A change that `waits` is not in effect: `config` keeps the old value until the agent restarts.

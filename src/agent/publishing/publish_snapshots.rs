@@ -191,6 +191,7 @@ impl Publisher {
         machine.set_cloud_tags(&self.channels.cloud_tags.borrow(), now);
 
         machine.request_succession(*self.channels.succession_request.borrow());
+        machine.set_replace_after(*self.channels.replace_after.borrow());
         machine.set_retiring(*self.channels.is_retiring.borrow());
     }
 

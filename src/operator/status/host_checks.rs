@@ -66,7 +66,6 @@ pub(crate) async fn watch(handle: Handle, mut configuration: LiveConfig) {
         handle.operator.status.state.update(|state| {
             state.volumes = volumes;
             state.notes = notes;
-            state.replace_after = active.config.replace_failed.0;
             state.is_repair_off =
                 active.config.replace_failed.0.is_none() && !active.config.flags.auto_replace;
             state

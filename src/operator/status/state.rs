@@ -1,6 +1,6 @@
 //! Holds the change index of the status, and its inputs from the configuration and the file system.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use chronik_core::{
     node::NodeId,
@@ -58,8 +58,6 @@ impl StatusInputs {
 pub(crate) struct StatusState {
     pub(crate) index: u64,
     pub(crate) is_repair_off: bool,
-    /// The value of `--replace-failed`; `None` for `never`.
-    pub(crate) replace_after: Option<Duration>,
     /// Published just before each snapshot.
     pub(crate) voter_list: VoterListReport,
     /// Why `voters renew` would be refused.
