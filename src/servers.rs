@@ -36,14 +36,14 @@ mod zookeeper;
 pub(crate) use self::endpoint_role::{is_in_server_set, is_server_endpoint};
 #[cfg(all(feature = "tls", feature = "backup"))]
 pub(crate) use self::etcd::{
-    plain_settings::PlainSettings, unused_data::is_unused as is_unused_etcd,
+    data::unused_data::is_unused as is_unused_etcd, settings::plain_settings::PlainSettings,
 };
 #[cfg(feature = "tls")]
 pub(crate) use self::preflight::check_endpoint_cas;
 pub(crate) use self::{
     client::{certificate_probe::presented_chain, tls::connect_for_check},
     endpoint_role::{EndpointRole, server_addresses},
-    etcd::enable_auth::enable_auth as enable_etcd_auth,
+    etcd::security::enable_auth::enable_auth as enable_etcd_auth,
     health_check_results::ServerHealth,
     hooks::{
         DEFAULT_SERVER_TIMEOUT, hooks_driver, programs::check_snapshot_hooks,

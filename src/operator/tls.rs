@@ -2,7 +2,7 @@
 //!
 //! `pki` reads the CA file and issues certificates, at the times that `rules/certificate` sets. `exec/tls` renews the
 //! server's and `task` the agent's, so neither depends on the other process. The agent reads expiry dates from
-//! handshakes. `servers/etcd/auto_tls` has etcd's flags, and `peer_scheme` moves a member to TLS.
+//! handshakes. `servers/etcd/security/auto_tls` has etcd's flags, and `peer_scheme` moves a member to TLS.
 
 pub(crate) mod command;
 pub(crate) mod endpoint;

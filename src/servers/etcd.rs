@@ -1,43 +1,14 @@
 //! The driver for etcd 3.4 and later.
 
-mod agent_user;
-mod authenticated_client;
-mod auto_tls;
+mod backup;
 mod capabilities;
-mod cluster_id;
-mod cluster_version;
-mod database;
-mod defrag;
+mod client;
+pub(super) mod data;
 pub(super) mod descriptor;
-pub(super) mod enable_auth;
-mod export;
-mod grpc;
-mod hashes;
-mod installation;
-mod local_member;
-mod log_tail;
-mod merge_user_config;
-mod messages;
-mod offline_defrag;
-mod peer_client;
-mod peer_scheme;
-#[cfg(all(feature = "tls", feature = "backup"))]
-pub(super) mod plain_settings;
-mod progress;
-mod raft_index;
-mod restore;
-mod restore_tools;
-mod revision;
-mod shared_port;
-mod snapshots;
-mod space;
-mod status_from_metrics;
-mod stored_members;
-mod takeover;
-#[cfg(all(feature = "tls", feature = "backup"))]
-pub(super) mod unused_data;
-mod wal;
-mod yaml;
+mod maintenance;
+pub(super) mod security;
+pub(super) mod settings;
+mod status;
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
@@ -54,13 +25,13 @@ use serde::Serialize;
 use tokio::sync::watch;
 
 use self::{
-    authenticated_client::{Session, is_refusal},
-    local_member::LocalEtcdMember,
-    messages::{
+    client::authenticated_client::{Session, is_refusal},
+    client::messages::{
         ADD, AddRequest, Empty, MOVE_LEADER, MemberRequest, Method, MoveLeaderRequest, PROMOTE,
         REMOVE, UPDATE, hex,
     },
-    peer_client::{EtcdPeerClient, other_members},
+    client::peer_client::{EtcdPeerClient, other_members},
+    status::local_member::LocalEtcdMember,
 };
 use super::{
     client::http::Client,
@@ -99,7 +70,7 @@ const WAL_BYTES: u64 = 2 * 64_000_000;
 /// The driver of one etcd member.
 #[derive(Debug)]
 struct Etcd {
-    version: cluster_version::ClusterVersionReader,
+    version: status::cluster_version::ClusterVersionReader,
     local: LocalEtcdMember,
 }
 
@@ -309,7 +280,7 @@ impl Driver for Etcd {
     }
 
     fn look(&self, place: &ServerDataDirs) -> Result<Option<Identity>, DataError> {
-        let ids = wal::identity(&wal_dir(place))?;
+        let ids = data::wal::identity(&wal_dir(place))?;
         Ok(ids.map(|ids| Identity {
             group: hex(ids.cluster),
             member: hex(ids.member),
@@ -323,7 +294,7 @@ impl Driver for Etcd {
     }
 
     fn last_entry(&self, place: &ServerDataDirs) -> Result<Option<u64>, DataError> {
-        wal::last_entry(&wal_dir(place))
+        data::wal::last_entry(&wal_dir(place))
     }
 
     /// Returns the ids that a cluster founded from `initial_config` can have: one for `http` and one for `https` peer
@@ -345,7 +316,7 @@ impl Driver for Etcd {
             let urls = peer_addresses
                 .iter()
                 .map(|address| format!("{scheme}://{address}"));
-            cluster_ids.push(hex(cluster_id::compute_cluster_id(urls, &token)));
+            cluster_ids.push(hex(data::cluster_id::compute_cluster_id(urls, &token)));
         }
         cluster_ids
     }
@@ -414,7 +385,7 @@ impl Driver for Etcd {
     }
 
     fn check_writes<'a>(&'a self, poll: &'a ServerPollResult) -> BoxFuture<'a, WriteCheck> {
-        Box::pin(progress::check_writes(&self.local, poll))
+        Box::pin(status::progress::check_writes(&self.local, poll))
     }
 
     fn acknowledgements<'a>(
@@ -422,8 +393,10 @@ impl Driver for Etcd {
         poll: &'a ServerPollResult,
     ) -> BoxFuture<'a, BTreeMap<String, bool>> {
         Box::pin(async {
-            let answers =
-                tokio::time::timeout(PROBE_TIMEOUT, progress::acknowledgements(&self.local, poll));
+            let answers = tokio::time::timeout(
+                PROBE_TIMEOUT,
+                status::progress::acknowledgements(&self.local, poll),
+            );
             answers.await.ok().flatten().unwrap_or_default()
         })
     }
@@ -449,7 +422,9 @@ impl Driver for Etcd {
 
     fn quota_usage(&self) -> BoxFuture<'_, Option<DatabaseUsage>> {
         Box::pin(async {
-            let database = space::read(&self.local.session.client).await.ok()?;
+            let database = maintenance::space::read(&self.local.session.client)
+                .await
+                .ok()?;
             let percent = database.percent()?;
             Some(DatabaseUsage { percent })
         })
@@ -470,7 +445,7 @@ impl Driver for Etcd {
     ) -> Option<ServerChangeFuture<'a>> {
         Some(self.with_timeout(
             CHANGE_TIMEOUT,
-            Box::pin(takeover::request(&self.local, poll)),
+            Box::pin(maintenance::takeover::request(&self.local, poll)),
         ))
     }
 
@@ -526,7 +501,7 @@ mod tests {
     #[test]
     fn leadership_goes_to_the_next_running_voter() {
         let members = r#"[{"id":1},{"id":2},{"id":3,"isLearner":true},{"id":4}]"#;
-        let members: Vec<messages::Member> = serde_json::from_str(members).unwrap();
+        let members: Vec<client::messages::Member> = serde_json::from_str(members).unwrap();
         let poll = ServerPollResult {
             identity: Identity {
                 group: "a".to_owned(),

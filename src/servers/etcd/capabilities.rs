@@ -8,14 +8,16 @@ use futures_util::future::BoxFuture;
 
 use super::{
     PEER,
-    authenticated_client::Session,
-    hashes::EtcdHashes,
-    local_member::{METRICS, READ_TIMEOUT},
-    merge_user_config,
-    messages::{Empty, STATUS, Status},
-    peer_scheme, restore, shared_port,
-    status_from_metrics::Metrics,
-    stored_members,
+    backup::restore,
+    client::authenticated_client::Session,
+    client::messages::{Empty, STATUS, Status},
+    data::stored_members,
+    security::peer_scheme,
+    security::shared_port,
+    settings::merge_user_config,
+    status::hashes::EtcdHashes,
+    status::local_member::{METRICS, READ_TIMEOUT},
+    status::status_from_metrics::Metrics,
 };
 use crate::servers::{
     capabilities::{ManagedTls, PeerInspection, PeerSchemes, StartingMember},

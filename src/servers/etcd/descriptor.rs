@@ -3,8 +3,8 @@
 use std::{ffi::OsString, path::Path, sync::Arc};
 
 use super::{
-    CLIENT, Etcd, PEER, capabilities::EtcdAccess, defrag::EtcdDefrag, merge_user_config, restore,
-    snapshots::EtcdSnapshots,
+    CLIENT, Etcd, PEER, backup::restore, backup::snapshots::EtcdSnapshots,
+    capabilities::EtcdAccess, maintenance::defrag::EtcdDefrag, settings::merge_user_config,
 };
 use crate::servers::{
     admin_credential,
