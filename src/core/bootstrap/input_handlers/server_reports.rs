@@ -1,0 +1,400 @@
+//! Handles the local server's reports about its data and its voters.
+
+use std::{collections::BTreeSet, time::Instant};
+
+use crate::bootstrap::{
+    Bootstrap,
+    cluster::{Cluster, initial_config::ClusterId, server_id::ServerId},
+    decision::{
+        admission_status::AdmissionStatus,
+        cluster_selection, data_identity,
+        reused_endpoint::{endpoints_to_report, known_agents},
+        snapshot_restore,
+    },
+    legacy::id_replacement,
+    list_correction,
+    operator::{author::Author, directive::DirectiveAction},
+    replicated::{
+        active_clusters::ActiveClusters,
+        signed_server_report::{GroupReport, ListIndex},
+    },
+    server_report::{EstablishedReport, ReportRefused, ServerReport},
+    storage::{data_progress, record::BootstrapRecord, start_history::StartHistory},
+};
+use crate::node::NodeId;
+
+impl Bootstrap {
+    /// Records the local server's id and whether it has data. If the agent knows no cluster yet and the server names
+    /// the cluster that the data belongs to, the agent adopts that cluster.
+    pub fn server_attests(&mut self, report: ServerReport, now: Instant) {
+        // A one-off report comes from a launcher that is waiting to start the server.
+        if report.once && !report.has_state {
+            self.inputs.record_waiting(now);
+        }
+        if report.has_state {
+            self.inputs.end_wait();
+        } else if let Some(history) = &self.paxos.record().notes {
+            self.paxos
+                .update_start_history(history.cluster_id, StartHistory::record_empty_server);
+        }
+
+        // If a server that was told to join now has data, that data is attributed to the joined cluster.
+        let report = data_progress::infer_cluster_id(report, &self.inputs, &self.outcome.decision);
+        self.inputs.set_server(report);
+        self.end_restore_confirmation();
+        self.finish_input(now);
+    }
+
+    /// Uses up an operator's confirmation of restored data (`bootstrap adopt`) once the local server runs with that
+    /// data, so that the confirmation does not also cover a later restore. It does so by publishing the server's voter
+    /// list, but not while the rollback guard is waiting for peers, because a new report could overwrite their evidence
+    /// that the data was rolled back.
+    fn end_restore_confirmation(&mut self) {
+        let Some(cluster) = &self.outcome.cluster else {
+            return;
+        };
+        let record = self.paxos.record();
+        // This is `None` unless a confirmation is open and the server's heartbeat shows that it has run since.
+        let Some(group) =
+            snapshot_restore::report_ending_confirmation(cluster, record, &self.inputs)
+        else {
+            return;
+        };
+        if self
+            .rollback_guard
+            .is_waiting(cluster, record, &self.inputs)
+        {
+            return;
+        }
+
+        self.paxos.update_report(|own| own.group = Some(group));
+        self.broadcast_state();
+    }
+
+    /// Records the local server's id and whether it has data, like [`Self::server_attests`].
+    ///
+    /// A server without data that sends this periodically may act on a `bootstrap` decision without asking for it, so
+    /// this call is also recorded as a request for the decision. This is skipped once all initial members are confirmed
+    /// to have no data, because that confirmation is valid for only one request.
+    pub(crate) fn handle_server_report(&mut self, report: ServerReport, now: Instant) {
+        let may_initialise = !report.once && !report.has_state;
+        self.server_attests(report, now);
+        if may_initialise
+            && self.outcome.decision.group().is_some()
+            && !self.empty_data_check.has_passed()
+        {
+            self.server_asks(None, now);
+        }
+    }
+
+    /// Records the local server's cluster and voter list, like [`Self::established`]. If `report` adopts the cluster
+    /// that the server's data names, that cluster replaces the one that this agent knows. `by` is recorded as the
+    /// author of the replacement.
+    ///
+    /// # Errors
+    /// Fails for the same reasons as [`Self::established`]. It also fails if this agent would select a third cluster
+    /// after the replacement. A refused report replaces nothing.
+    pub fn established_by(
+        &mut self,
+        report: &EstablishedReport,
+        by: Author,
+        now: Instant,
+    ) -> Result<(), ReportRefused> {
+        let kept = report.cluster_id;
+        // The replacement needs an operator (`adopt`), no `--cluster-id`, and local data that itself names `kept`.
+        let adopts_local_data = report.adopt
+            && self.inputs.pinned_cluster().is_none()
+            && data_identity::derived_id(&self.inputs) == Some(kept)
+            && data_identity::proves(&self.inputs, kept);
+        let other_cluster = self
+            .cluster()
+            .map(|cluster| cluster.id)
+            .filter(|id| *id != kept);
+
+        if adopts_local_data && let Some(replaced) = other_cluster {
+            // This directive overrules earlier ones, so it must repeat what they gave up.
+            let earlier = self.paxos.record().active_clusters().directives;
+            let mut given_up: BTreeSet<ClusterId> = earlier.ended_clusters().collect();
+            given_up.insert(replaced);
+            given_up.remove(&kept);
+            let action = DirectiveAction::Keep { kept, given_up };
+
+            // A directive cannot be withdrawn, so the report is first checked against the state that it would leave.
+            let preview = self.paxos.preview_directive(action.clone(), by.clone());
+            let checked = self.build_group_report(report, &preview);
+            if let Err(ReportRefused::OtherCluster { known: rival, .. }) = checked {
+                tracing::warn!(
+                    %rival,
+                    "cannot adopt the restored data while a second cluster has the same name: \
+                     run `chronik-agent bootstrap resolve` first"
+                );
+                return Err(ReportRefused::OtherCluster {
+                    reported: kept,
+                    known: replaced,
+                });
+            }
+            checked?;
+
+            self.paxos.issue_directive(action, by);
+        }
+
+        self.established(report, now)
+    }
+
+    /// Withdraws the cluster id and voter list that this agent published for its local server.
+    pub fn retract(&mut self, now: Instant) {
+        self.paxos.update_report(|own| own.group = None);
+        id_replacement::retract_rival(&mut self.paxos);
+        self.inputs.set_misreported(None);
+        self.broadcast_state();
+        self.finish_input(now);
+    }
+
+    /// Validates the local server's voter list and publishes it. The list ends any pending recovery and the rollback check.
+    pub(in crate::bootstrap) fn apply_established_report(
+        &mut self,
+        report: &EstablishedReport,
+    ) -> Result<(), ReportRefused> {
+        let cluster_id = report.cluster_id;
+        let group = self.build_group_report(report, self.paxos.record())?;
+        self.inputs.set_recovery(None);
+
+        // A server that was told to initialise and now reports its cluster must have been started.
+        if self.paxos.record().may_have_started_in(cluster_id) {
+            // With this flag false, the server is also assumed to have data from now on.
+            let joins_claim = false;
+            self.record_server_started(cluster_id, joins_claim);
+        }
+        self.rollback_guard.waive(cluster_id);
+
+        self.paxos.update_report(|own| own.group = Some(group));
+        self.broadcast_state();
+        Ok(())
+    }
+
+    /// Publishes the local server's voter list, which has differed from the agents' list for several polls, if this
+    /// agent is the one to correct that. `leader` is the agent of the server's leader.
+    #[doc(hidden)]
+    pub fn correct_voter_list(&mut self, report: &EstablishedReport, leader: NodeId, now: Instant) {
+        let record = self.paxos.record();
+        let Ok(list) = self.build_group_report(report, record) else {
+            return;
+        };
+        let Some(list) = list_correction::correction(list, leader, record, &self.inputs) else {
+            return;
+        };
+
+        self.paxos.update_report(|own| own.group = Some(list));
+        self.broadcast_state();
+        self.finish_input(now);
+    }
+
+    /// Converts the local server's voter list into the form that agents replicate, with its generation and version.
+    fn build_group_report(
+        &self,
+        report: &EstablishedReport,
+        record: &BootstrapRecord,
+    ) -> Result<GroupReport, ReportRefused> {
+        let cluster_id = report.cluster_id;
+        let active = record.active_clusters();
+        let is_alive = |id| self.inputs.is_alive(id);
+
+        let cluster = self.reported_cluster(report, record, &active)?;
+        let agents = known_agents(&cluster, record, &self.inputs);
+        // Pre-upgrade ids are translated, and each entry (an id, number or endpoint) is matched to a known agent.
+        let voters = id_replacement::rename_voters(report, record).resolve(&cluster, &agents)?;
+
+        let previous = record
+            .own_group()
+            .filter(|own| own.cluster_id == cluster_id);
+        // An operator's list for a known cluster starts a new generation, which supersedes all earlier lists.
+        let generation = if report.adopt && active.clusters.contains_key(&cluster_id) {
+            // Peers would ignore the list unless this node is trusted, as an initial member or a voter is.
+            if !record.authority().may_report(cluster_id, &is_alive) {
+                return Err(ReportRefused::NotNamed(cluster_id));
+            }
+            record
+                .authority()
+                .newest_generation(cluster_id)
+                .next(&voters)
+        } else {
+            // A server's list keeps this node's previous generation. It moves up to the generation of the list in use
+            // only if that list names this node, so a voter that an operator has left out cannot publish in the new
+            // generation.
+            let own = previous.map(|previous| previous.generation);
+            let current = active.generation(cluster_id, record.node_id(), &is_alive);
+            own.unwrap_or_default().max(current.unwrap_or_default())
+        };
+
+        // `heard` names the peer's list that this node was using. If most voters in that list have heard it and still
+        // publish an older one, it was never committed, and the agents ignore it.
+        let list_in_use = active.voter_list_source(cluster_id, &is_alive);
+        let previous_highest = previous.and_then(|previous| previous.highest_number);
+        let mut group = GroupReport {
+            cluster_id,
+            index: ListIndex {
+                is_given: true,
+                value: report.config_index.unwrap_or(0),
+            },
+            voters,
+            heard: list_in_use.filter(|source| source.reporter != record.node_id()),
+            generation,
+            highest_number: [previous_highest, report.highest_number]
+                .into_iter()
+                .flatten()
+                .max(),
+        };
+        // The server has supplied no version, so the placeholder above is replaced with one that the agent assigns.
+        if report.config_index.is_none() {
+            group.index = self.assign_list_index(&group, previous);
+        }
+
+        // A node upgraded from the old state format keeps its previous voters if the new list is empty.
+        Ok(id_replacement::keep_voters(group, record))
+    }
+
+    /// Returns the cluster that `report` names. A cluster that is not active here is accepted only if an operator
+    /// adopts it or the local server has data.
+    ///
+    /// # Errors
+    /// Fails if this agent belongs to another cluster or is pinned to one, or if an unknown cluster is not accepted.
+    fn reported_cluster(
+        &self,
+        report: &EstablishedReport,
+        record: &BootstrapRecord,
+        active: &ActiveClusters<'_>,
+    ) -> Result<Cluster, ReportRefused> {
+        let reported = report.cluster_id;
+        let selected = cluster_selection::select_own_cluster(record, &self.inputs, active);
+        if let Some(known) = selected.or(self.inputs.pinned_cluster())
+            && known != reported
+        {
+            return Err(ReportRefused::OtherCluster { reported, known });
+        }
+
+        if let Some(cluster) = active.cluster(reported, &|id| self.inputs.is_alive(id)) {
+            return Ok(cluster);
+        }
+        if report.adopt || self.inputs.server_holds_data() {
+            return Ok(Cluster::reported(reported));
+        }
+        Err(ReportRefused::Unknown(reported))
+    }
+
+    /// Returns the version for a voter list that the server has not versioned. Unchanged voters keep the version that this
+    /// agent assigned to its `previous` list.
+    fn assign_list_index(&self, group: &GroupReport, previous: Option<&GroupReport>) -> ListIndex {
+        if let Some(previous) = previous
+            && !previous.index.is_given
+            && previous.has_same_voters(group)
+        {
+            return previous.index;
+        }
+
+        let authority = self.paxos.record().authority();
+        ListIndex {
+            is_given: false,
+            value: authority.next_agent_assigned_index(group.cluster_id),
+        }
+    }
+
+    /// Handles a message that says whether the local server has been added to the cluster. It is accepted only from the
+    /// agent of one of the cluster's initial members or voters.
+    pub fn hear_admittance(&mut self, from: NodeId, status: AdmissionStatus, now: Instant) {
+        let is_trusted = self
+            .cluster()
+            .is_some_and(|cluster| cluster.id == status.cluster_id && cluster.has_say(from));
+        if is_trusted && status.is_valid() {
+            self.inputs.set_admission_status(from, status, now);
+            self.finish_input(now);
+        }
+    }
+
+    /// Returns the cluster that a server's data names.
+    #[doc(hidden)]
+    pub fn cluster_of(&self, server: &ServerId) -> Option<ClusterId> {
+        ClusterId::of_server_data(&self.config().cluster_name, server)
+    }
+
+    /// Gossips and saves the local server's latest data status: its id, its cluster and how far its data has
+    /// progressed. Before that, it advances the check in which peers confirm that this data was not rolled back to a
+    /// snapshot.
+    pub(super) fn record_server_state(&mut self, now: Instant) {
+        let record = self.paxos.record();
+        let active = record.active_clusters();
+        let selected = cluster_selection::select_own_cluster(record, &self.inputs, &active);
+        let cluster = selected.and_then(|id| active.cluster(id, &|id| self.inputs.is_alive(id)));
+        let cluster = cluster.as_ref();
+
+        let guard = &mut self.rollback_guard;
+        let agents_to_ask = guard.advance(cluster, record, &self.inputs, now);
+        let is_guarded =
+            cluster.is_some_and(|cluster| guard.is_waiting(cluster, record, &self.inputs));
+        self.timers.wake_at(guard.retry_at());
+        for id in agents_to_ask {
+            self.request_state(id);
+        }
+
+        // While the rollback guard waits, this node's report is not rewritten for migrated ids, because a new report
+        // could overwrite the peers' evidence of a rollback.
+        let mut has_report_changed = false;
+        if !is_guarded {
+            has_report_changed = id_replacement::update_report(&mut self.paxos, &self.inputs);
+        }
+        // This updates the start history and the published claim about the server's data. It returns true if the claim
+        // has changed.
+        has_report_changed |= data_progress::record_server_data(
+            &mut self.paxos,
+            &mut self.inputs,
+            cluster,
+            is_guarded,
+        );
+        if !is_guarded
+            && let Some(endpoints) = endpoints_to_report(cluster, self.paxos.record(), &self.inputs)
+        {
+            has_report_changed |= self.paxos.report_endpoints(&endpoints);
+        }
+        if has_report_changed {
+            self.broadcast_state();
+        }
+
+        let Some(cluster) = cluster else { return };
+        let record = self.paxos.record();
+        let may_have_voted = self
+            .absence_check
+            .advance(cluster, record, &self.inputs, is_guarded);
+        if may_have_voted {
+            self.paxos.record_listed_as_voter(Some(cluster));
+        }
+    }
+
+    /// Records that the local server has been started in this cluster. From now on it is assumed to have data, until it
+    /// reports otherwise.
+    ///
+    /// That assumption is not made if `joins_claim` is true, which means that the server joins a cluster known only
+    /// from other nodes' reports. If those reports were wrong, the empty servers that joined would otherwise vouch for
+    /// the nonexistent cluster to each other.
+    pub(in crate::bootstrap) fn record_server_started(
+        &mut self,
+        cluster_id: ClusterId,
+        joins_claim: bool,
+    ) {
+        // A server that has been started is no longer held back by the rollback check.
+        self.rollback_guard.waive(cluster_id);
+
+        let ordinal = self.decision().group().and_then(|group| group.me.ordinal);
+        // An empty server that adds itself is marked, so that an interrupted join is not mistaken for a removal.
+        let is_newcomer = self.inputs.is_newcomer();
+        self.paxos.update_start_history(cluster_id, |history| {
+            history.record_started(ordinal, is_newcomer)
+        });
+        self.inputs.end_wait();
+
+        if !joins_claim && let Some(server) = self.inputs.server().cloned() {
+            self.inputs.set_server(ServerReport {
+                has_state: true,
+                ..server
+            });
+        }
+    }
+}
