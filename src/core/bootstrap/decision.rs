@@ -303,7 +303,7 @@ impl DecisionContext<'_> {
         }
         // Two live agents with the same pre-upgrade id stem from one state file, and must not both act as this voter.
         if group.me.voter
-            && let Some(addr) = self.migrated_duplicate()
+            && let Some(addr) = self.other_holder_of_former_id()
         {
             return Some(Reason::DuplicateId { addr });
         }

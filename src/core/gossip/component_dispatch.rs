@@ -203,7 +203,7 @@ impl GossipComponents {
         let touched = self.swim.take_touched();
         let refreshed = self
             .members
-            .refresh(touched, &self.swim, self.own_status(), now);
+            .update_from_swim(touched, &self.swim, self.own_status(), now);
         self.propagate_changes(&refreshed, now);
     }
 

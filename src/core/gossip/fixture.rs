@@ -117,7 +117,7 @@ impl ClusterFixture {
         while self.swim.poll_output().is_some() {}
         let touched = self.swim.take_touched();
         self.members
-            .refresh(touched, &self.swim, MemberStatus::Alive, self.now);
+            .update_from_swim(touched, &self.swim, MemberStatus::Alive, self.now);
     }
 
     /// Marks a member as suspect.

@@ -107,7 +107,7 @@ impl MemberTable {
 
     /// Updates the member table from the SWIM library (foca). Only members that may have changed are updated: those in
     /// `touched`, and those marked as outdated here. `own` is this node's status.
-    pub(super) fn refresh(
+    pub(super) fn update_from_swim(
         &mut self,
         touched: Option<TouchedMembers>,
         swim: &FocaAdapter,

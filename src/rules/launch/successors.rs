@@ -58,12 +58,12 @@ pub const AGENT_GRACE: Duration = Duration::from_secs(20);
 ///
 /// The server *is supervised* while its agent can decide, and for [`AGENT_GRACE`] afterwards.
 #[derive(Debug, Clone, Default)]
-pub struct Lookout {
+pub struct SuccessorWatch {
     /// The voters that have answered as members of the same cluster since the start.
     seen: BTreeSet<String>,
 }
 
-impl Lookout {
+impl SuccessorWatch {
     /// Returns true if the voters must be asked.
     ///
     /// Once all have been seen, the agent takes over. It hears of a recovery through gossip.
@@ -140,18 +140,18 @@ mod tests {
 
     #[test]
     fn voter_that_was_seen_is_left_to_the_agent() {
-        let mut lookout = Lookout::default();
+        let mut successor_watch = SuccessorWatch::default();
         assert_eq!(
-            lookout.observe(&answers(Answer::Closed, Answer::ListsServer), true),
+            successor_watch.observe(&answers(Answer::Closed, Answer::ListsServer), true),
             None
         );
         assert_eq!(
-            lookout.observe(&answers(Answer::ListsServer, Answer::Successor), true),
+            successor_watch.observe(&answers(Answer::ListsServer, Answer::Successor), true),
             None
         );
-        assert!(!lookout.is_due(["b", "c"].into_iter(), true));
+        assert!(!successor_watch.is_due(["b", "c"].into_iter(), true));
 
-        let successor = lookout.observe(&answers(Answer::Silent, Answer::Successor), false);
+        let successor = successor_watch.observe(&answers(Answer::Silent, Answer::Successor), false);
         assert_eq!(successor.as_deref(), Some("c"));
     }
 

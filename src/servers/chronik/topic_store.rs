@@ -95,7 +95,8 @@ impl TopicStore {
         };
         let mut voters: Vec<u16> = peers.keys().copied().collect();
         voters.push(me);
-        let (log, mut catalog) = MetadataLog::read(&dir, me, &voters).map_err(unreadable)?;
+        let (log, mut catalog) =
+            MetadataLog::replay_segments(&dir, me, &voters).map_err(unreadable)?;
 
         // A log that was written after its topic's deletion belongs to a new topic of the same name. The record of the
         // deletion is dropped, so that the topic counts as unknown unless a running voter lists it.

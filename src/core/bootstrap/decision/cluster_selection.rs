@@ -242,7 +242,7 @@ impl DecisionContext<'_> {
     ///
     /// Without gossip encryption, any host could make that claim. The result is then `None` if the local server has
     /// data, so that a false claim cannot keep it from starting.
-    pub(crate) fn migrated_duplicate(&self) -> Option<SocketAddr> {
+    pub(crate) fn other_holder_of_former_id(&self) -> Option<SocketAddr> {
         let Self { saved, inputs, .. } = self;
         let has_key = saved.trusts_remote_directives();
         if !has_key && inputs.server_holds_data() {

@@ -1,4 +1,4 @@
-//! Follows the agent's decision while the server runs, for the resume record and the lookout.
+//! Follows the agent's decision while the server runs, for the resume record and the watch for a newer cluster.
 
 use std::{
     io::{self, Write as _},
@@ -14,9 +14,10 @@ use tokio::{sync::watch, task::spawn_blocking, time::sleep};
 use super::{
     decision::{Decision, Node},
     local_server::LocalServer,
-    lookout::{self, AgentView},
     resume_record::{DataIdentity, HostIdentity, ResumeRecord, VERSION},
-    running_settings, unsupervised_run,
+    running_settings,
+    successor_watch::{self, AgentView},
+    unsupervised_run,
     voter_check::other_voters,
 };
 use crate::{
@@ -77,7 +78,10 @@ impl Recorder {
 
     /// Returns only if the server must stop, with the reason.
     pub(super) async fn run(&mut self, api: &ApiFlags) -> String {
-        let lookout = Box::pin(lookout::watch(self.server.clone(), self.agent.subscribe()));
+        let successor_watch = Box::pin(successor_watch::watch(
+            self.server.clone(),
+            self.agent.subscribe(),
+        ));
         let absence = Box::pin(unsupervised_run::watch(
             self.server.clone(),
             self.is_silent.subscribe(),
@@ -85,13 +89,13 @@ impl Recorder {
         tokio::select! {
             why = Box::pin(self.follow_agent(api)) => why,
             never = absence => match never {},
-            why = lookout => why,
+            why = successor_watch => why,
         }
     }
 
-    /// Tells the lookout whether the agent supervises the server, and who the voters are. `decision` is `None` if the
+    /// Tells the watch for a newer cluster whether the agent supervises the server, and who the voters are. `decision` is `None` if the
     /// agent has not responded.
-    fn inform_lookout(&mut self, decision: Option<&Decision>) {
+    fn inform_successor_watch(&mut self, decision: Option<&Decision>) {
         let can_decide =
             decision.is_some_and(|decision| decision.assessment() != Assessment::Unknown);
         if can_decide {
@@ -133,7 +137,7 @@ impl Recorder {
                 Some(client) => next_decision(client, index.take()).await,
                 None => None,
             };
-            self.inform_lookout(decision.as_ref());
+            self.inform_successor_watch(decision.as_ref());
 
             if let Some(client) = client
                 && let Some(decision) = decision

@@ -67,7 +67,11 @@ impl MetadataLog {
     /// - The agent's, since format version 2. Each holds the whole catalog, so only the last one counts.
     /// - The agent's, in format version 1. They contribute changes to the topics.
     /// - The server's own. They contribute changes too, and are also recorded in `own`.
-    pub(super) fn read(dir: &Path, me: u16, voters: &[u16]) -> io::Result<(Self, Catalog)> {
+    pub(super) fn replay_segments(
+        dir: &Path,
+        me: u16,
+        voters: &[u16],
+    ) -> io::Result<(Self, Catalog)> {
         let mut log = Self::default();
         let mut stored_catalog = Vec::new();
         let mut changes = Vec::new();
@@ -501,7 +505,7 @@ mod tests {
                 &fs::read(format!("{FIXTURES}/{fixture}/wal_0_0.log")).unwrap(),
             );
 
-            let (log, catalog) = MetadataLog::read(dir.path(), 1, &VOTERS).unwrap();
+            let (log, catalog) = MetadataLog::replay_segments(dir.path(), 1, &VOTERS).unwrap();
             assert_eq!(log.agent_segments().len(), 1);
             assert_eq!(
                 catalog.topics,
@@ -533,7 +537,7 @@ mod tests {
                 &own_segment(created_at, [created("events", 2), created("brief", 1)]),
             );
 
-            let (log, catalog) = MetadataLog::read(dir.path(), 1, &VOTERS).unwrap();
+            let (log, catalog) = MetadataLog::replay_segments(dir.path(), 1, &VOTERS).unwrap();
             assert_eq!(
                 log.agent_segments().len(),
                 1,
@@ -560,7 +564,7 @@ mod tests {
                 &MetadataLog::default().encode(&stored, time(20)),
             );
 
-            let (log, _) = MetadataLog::read(dir.path(), 1, &VOTERS).unwrap();
+            let (log, _) = MetadataLog::replay_segments(dir.path(), 1, &VOTERS).unwrap();
             assert_eq!(
                 log.is_created_again("events", time(written_at)),
                 is_new,
@@ -586,7 +590,7 @@ mod tests {
                 ],
             ),
         );
-        let (log, _) = MetadataLog::read(dir.path(), 1, &VOTERS).unwrap();
+        let (log, _) = MetadataLog::replay_segments(dir.path(), 1, &VOTERS).unwrap();
 
         let restore = |count| {
             log.restore(

@@ -113,13 +113,13 @@ fn old_majority_that_has_seen_the_new_cluster_waits_through_its_restart() {
 }
 
 /// After a recovery on the survivor, the two old hosts restart the old cluster. They must stop once the survivor's
-/// server is back. Both clusters accept writes only if the launchers stop checking (`NoLookout`), or cannot recognise
+/// server is back. Both clusters accept writes only if the launchers stop checking (`NoSuccessorWatch`), or cannot recognise
 /// the successor by its cluster id (`NoLineage`).
 #[test]
 fn old_majority_that_started_alone_causes_no_lasting_split_brain() {
     for (mutant, expects_split_brain) in [
         (None, false),
-        (Some(Mutant::NoLookout), true),
+        (Some(Mutant::NoSuccessorWatch), true),
         (Some(Mutant::NoLineage), true),
     ] {
         let mut run = deploy_three_voters(SEED, Recovery::WithoutStore, mutant);

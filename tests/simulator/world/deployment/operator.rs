@@ -55,7 +55,7 @@ pub(crate) enum Mutant {
     /// A newer cluster holds a server back only while it answers.
     ForgottenSuccessors,
     /// A running server is not checked again.
-    NoLookout,
+    NoSuccessorWatch,
     /// A server that rejects the certificate counts as no answer.
     RejectionIsSilence,
     NoCancellation,

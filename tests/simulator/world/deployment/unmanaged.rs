@@ -10,7 +10,7 @@ use chronik_core::{bootstrap::Decision, membership::ReservedTag};
 use chronik_rules::{
     launch::{
         self, Answer, Facts, Instruction, Obstacle, ObstacleKind, Reply,
-        successors::{AGENT_GRACE, Lookout, Successors, VoterAnswer},
+        successors::{AGENT_GRACE, SuccessorWatch, Successors, VoterAnswer},
         without_agent::{Assessment, Findings, RemovalTimer},
     },
     survivors::{self, Listener, MajorityWatch, PortCheck, Unmanaged},
@@ -38,7 +38,7 @@ pub(super) struct WithoutAgent {
     has_resume_record: bool,
     successors: Successors,
     /// The memory of `exec`.
-    lookout: Lookout,
+    successor_watch: SuccessorWatch,
     removal: RemovalTimer,
     waiting_since: Option<Duration>,
     supervised_at: Option<Duration>,
@@ -60,7 +60,7 @@ impl WithoutAgent {
     }
 
     pub(super) fn start_server(&mut self) {
-        self.lookout = Lookout::default();
+        self.successor_watch = SuccessorWatch::default();
         self.removal = RemovalTimer::default();
         self.waiting_since = None;
         self.supervised_at = None;
@@ -319,16 +319,16 @@ impl Deployment {
             .is_some_and(|at| self.now < at + AGENT_GRACE);
 
         let answers = self.ask_voters(host);
-        let lookout = &self.hosts[host].alone.lookout;
-        if self.is_mutant(Mutant::NoLookout)
-            || !lookout.is_due(answers.iter().map(|it| &*it.name), is_supervised)
+        let successor_watch = &self.hosts[host].alone.successor_watch;
+        if self.is_mutant(Mutant::NoSuccessorWatch)
+            || !successor_watch.is_due(answers.iter().map(|it| &*it.name), is_supervised)
         {
             return;
         }
 
         if let Some(successor) = self.hosts[host]
             .alone
-            .lookout
+            .successor_watch
             .observe(&answers, is_supervised)
         {
             self.note(format_args!("n{host} stops its server for {successor}"));

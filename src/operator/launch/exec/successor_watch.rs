@@ -1,8 +1,8 @@
-//! Looks for a newer cluster while the server runs, as [`Lookout`] directs.
+//! Looks for a newer cluster while the server runs, as [`SuccessorWatch`] directs.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use chronik_rules::launch::successors::Lookout;
+use chronik_rules::launch::successors::SuccessorWatch;
 use tokio::{sync::watch, task::spawn_blocking, time::sleep};
 
 use super::{
@@ -20,11 +20,11 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug, Clone)]
 pub(super) struct AgentView {
     pub(super) voters: Vec<OtherVoter>,
-    /// See [`Lookout`]. An agent that objects has the server stopped itself.
+    /// See [`SuccessorWatch`]. An agent that objects has the server stopped itself.
     pub(super) is_supervised: bool,
 }
 
-/// Asks the other voters which cluster they serve, whenever [`Lookout`] finds that due. Returns the reason to stop the
+/// Asks the other voters which cluster they serve, whenever [`SuccessorWatch`] finds that due. Returns the reason to stop the
 /// server once one of them serves a newer cluster. Never returns if this kind of server cannot be asked.
 pub(super) async fn watch(
     server: Arc<LocalServer>,
@@ -34,13 +34,13 @@ pub(super) async fn watch(
         return std::future::pending().await;
     }
 
-    let mut lookout = Lookout::default();
+    let mut successor_watch = SuccessorWatch::default();
     let mut identity = None;
     loop {
         // The voters are asked while the agent is absent, and until each has been seen in this server's cluster.
         let is_due = |view: &AgentView| {
             let names = view.voters.iter().map(|voter| &*voter.name);
-            lookout.is_due(names, view.is_supervised)
+            successor_watch.is_due(names, view.is_supervised)
         };
         let Ok(view) = agent.wait_for(is_due).await.map(|view| view.clone()) else {
             return std::future::pending().await;
@@ -56,7 +56,7 @@ pub(super) async fn watch(
         }
 
         if let Some(me) = &identity {
-            let successor = check_voters(&server, me, &view, &mut lookout).await;
+            let successor = check_voters(&server, me, &view, &mut successor_watch).await;
             if let Some(name) = successor {
                 return format!("{name} runs another cluster, as after a recovery");
             }
@@ -70,12 +70,12 @@ async fn check_voters(
     server: &LocalServer,
     me: &Identity,
     view: &AgentView,
-    lookout: &mut Lookout,
+    successor_watch: &mut SuccessorWatch,
 ) -> Option<String> {
     let answers = voter_check::ask(server, Some(me), &view.voters).await;
     // While the agent supervises the server, this ignores a voter that was already seen in this cluster, because the
     // agent would hear of its recovery through gossip.
-    let successor = lookout.observe(&answers, view.is_supervised)?;
+    let successor = successor_watch.observe(&answers, view.is_supervised)?;
 
     // This also deletes the resume record.
     let dir = server.dirs.dir.clone();
