@@ -19,6 +19,8 @@ pub struct SeatChange<'a> {
     pub quorum: &'a Quorum,
     /// The number of voters that the agents aim for.
     pub size: usize,
+    /// The members that nothing reaches at their advertised address. A vote of theirs would never count.
+    pub unreachable: &'a [NodeId],
 }
 
 /// A change that the voters are expected to accept.
@@ -40,6 +42,8 @@ pub enum Refusal {
          new one"
     )]
     NoSuccessor(String),
+    #[error("{0} cannot be reached at its address: correct its --advertise, or open that port")]
+    Unreachable(String),
     #[error("an earlier replacement is unfinished: first run `chronik-agent voters add {0}`")]
     Unfinished(NodeId),
     #[error("{0} is not a live agent with the role `server`: see `chronik-agent members`")]
@@ -59,8 +63,8 @@ impl SeatChange<'_> {
     /// Plans to replace the voter that `node` names with a waiting host.
     ///
     /// # Errors
-    /// Fails if `node` names no voter or only live ones, if no host is waiting, if an earlier replacement has left the
-    /// cluster short of a voter, or without a quorum.
+    /// Fails if `node` names no voter or only live ones, if no reachable host is waiting, if an earlier replacement has
+    /// left the cluster short of a voter, or without a quorum.
     pub fn plan_replacement(&self, node: &str) -> Result<Plan, Refusal> {
         let named_voters = self.voters_named(node);
         if named_voters.is_empty() {
@@ -76,13 +80,18 @@ impl SeatChange<'_> {
             return Err(Refusal::Alive(node.to_owned()));
         };
 
-        // Possible clients come last, and otherwise this host first, because `false` sorts before `true`.
-        // A waiting host is a live agent with the role `server` that is not a voter.
+        // Unreachable hosts and possible clients come last, and otherwise this host first, because `false` sorts before
+        // `true`. A waiting host is a live agent with the role `server` that is not a voter.
         let waiting = succession::waiting_hosts(self.cluster, self.membership);
-        let rank = |host: &&Member| (!succession::seeks_vote(host), host.id != self.me, host.id);
+        let rank = |host: &&Member| {
+            let is_unreachable = self.unreachable.contains(&host.id);
+            let may_be_client = !succession::seeks_vote(host);
+            (is_unreachable, may_be_client, host.id != self.me, host.id)
+        };
         let Some(successor) = waiting.min_by_key(rank) else {
             return Err(Refusal::NoSuccessor(node.to_owned()));
         };
+        self.require_reachable(successor)?;
         if self.cluster.voters.len() < self.size {
             return Err(Refusal::Unfinished(successor.id));
         }
@@ -98,7 +107,7 @@ impl SeatChange<'_> {
     /// Plans to add the live agent `node` as a voter. Returns `None` if it is a voter already.
     ///
     /// # Errors
-    /// Fails if `node` names no live agent with the role `server`, if the cluster has its size, or without a quorum.
+    /// Fails if `node` names no reachable agent with the role `server`, if the cluster has its size, or without a quorum.
     pub fn plan_addition(&self, node: &str) -> Result<Option<Plan>, Refusal> {
         let is_named = |host: &&Member| host.name.as_str() == node || host.id.is_printed_as(node);
         let Some(member) = self.membership.active_servers().find(is_named) else {
@@ -111,6 +120,7 @@ impl SeatChange<'_> {
         if self.cluster.voters.len() >= self.size {
             return Err(Refusal::Full(self.cluster.voters.len()));
         }
+        self.require_reachable(member)?;
         self.require_quorum()?;
 
         Ok(Some(Plan {
@@ -135,6 +145,14 @@ impl SeatChange<'_> {
             }
         }
         named
+    }
+
+    fn require_reachable(&self, host: &Member) -> Result<(), Refusal> {
+        if self.unreachable.contains(&host.id) {
+            Err(Refusal::Unreachable(host.name.to_string()))
+        } else {
+            Ok(())
+        }
     }
 
     fn require_quorum(&self) -> Result<(), Refusal> {

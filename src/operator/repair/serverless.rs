@@ -83,12 +83,14 @@ pub(super) async fn change(
     request: &ChangeRequestBody,
 ) -> Result<VoterChangeResponse, Problem> {
     let node = former_id::resolve_text(&snapshot.membership, &request.node);
+    let contact = handle.operator.status.get();
     let change = SeatChange {
         me: snapshot.about.id,
         membership: &snapshot.membership,
         cluster,
         quorum: &snapshot.quorum,
         size: handle.voter_list().target_size,
+        unreachable: &contact.unreachable,
     };
     let plan = match operation {
         ChangeOperation::Replace => change.plan_replacement(&node).map(Some),

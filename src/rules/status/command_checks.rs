@@ -50,5 +50,6 @@ fn seat_change<'a>(facts: &'a Facts<'_>) -> Option<SeatChange<'a>> {
         cluster: facts.cluster_of_agents()?,
         quorum: facts.quorum,
         size: facts.voter_list.target_size,
+        unreachable: facts.contact.unreachable,
     })
 }

@@ -152,12 +152,14 @@ impl ServiceFleet {
 
         self.world.drive_machine(host, |machine, now| {
             let cluster = machine.founding().cluster.clone();
+            let unreachable = machine.gossip().unreachable_members();
             let change = cluster.as_ref().map(|cluster| SeatChange {
                 me: machine.me().id,
                 membership: machine.membership(),
                 cluster,
                 quorum: machine.quorum(),
                 size: machine.voter_list().target_size,
+                unreachable: &unreachable,
             });
 
             let plan = match command {
