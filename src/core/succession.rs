@@ -443,6 +443,7 @@ impl Succession {
 
         report.target_size = policy.target_size;
         report.is_restarted = list.is_restarted();
+        report.generation = list.index / voter_list::INDEX_LEAP;
         report.lacks_majority = !policy.has_live_majority();
         report.replace_after = self.intent.replace_after;
         report.has_had_server = view.has_had_server;

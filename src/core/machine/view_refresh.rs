@@ -538,7 +538,8 @@ impl Machine {
         }
         let cluster = self.bootstrap.current_cluster();
 
-        let report = surroundings!(self).report(&self.voters.succession, cluster.as_ref());
+        let mut report = surroundings!(self).report(&self.voters.succession, cluster.as_ref());
+        report.track_restart(&self.voters.report, now);
         let has_new_source = report.source != self.voters.report.source
             || report.is_restarted != self.voters.report.is_restarted;
         self.voters.report = report;

@@ -1,6 +1,9 @@
 //! Describes the list of voters for the status and the API.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
 
 use super::{
     evidence::{Departure, Host},
@@ -19,6 +22,10 @@ pub struct VoterListReport {
     pub target_size: usize,
     /// True if the list was restarted after the loss of a majority.
     pub is_restarted: bool,
+    /// A number that changes with each restart of the list.
+    pub generation: u64,
+    /// When this agent saw the list restart, if it did since its own start.
+    pub restarted_at: Option<Instant>,
     /// True if most agents on the list are down, even if new agents run beside their servers.
     pub lacks_majority: bool,
     /// This agent's `--replace-failed`; `None` for `never`.
@@ -38,6 +45,17 @@ pub struct VoterListReport {
 }
 
 impl VoterListReport {
+    /// Records the time of a restart that has happened since the `previous` report, or keeps that of an earlier one.
+    pub(crate) fn track_restart(&mut self, previous: &Self, now: Instant) {
+        if !self.is_restarted {
+            return;
+        }
+
+        let has_just_restarted =
+            previous.source == VoterSource::Agents && previous.generation != self.generation;
+        self.restarted_at = has_just_restarted.then_some(now).or(previous.restarted_at);
+    }
+
     /// Adds what the live members announce about the missing voters of `cluster`.
     pub(crate) fn add_announcements(&mut self, cluster: &Cluster, membership: &Membership) {
         let mut missing = Vec::new();

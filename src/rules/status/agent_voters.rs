@@ -1,10 +1,10 @@
 //! Advises on a list of voters that the agents keep themselves. It says nothing about a server's writes or data.
 
-use std::time::Duration;
+use std::{slice, time::Duration};
 
 use chronik_core::{
     bootstrap::{Cluster, Reason},
-    membership::{ReservedTag, held_back::HeldBack},
+    membership::{Member, ReservedTag, held_back::HeldBack},
     problem_code::Code,
     succession::{self, MissingCreator, Obstacle, RenewalRefused},
 };
@@ -12,10 +12,14 @@ use chronik_core::{
 use super::{
     advice::{Advice, list, plural},
     command::Command,
+    facts::Facts,
     problem::Problem,
     situation::{Phase, Situation},
     voters::VoterState,
 };
+
+/// How long a new list of voters is worth a note.
+const NEW_LIST_NOTE_TIME: Duration = Duration::from_secs(3600);
 
 /// Returns true if `reason` matters only to a server that is about to start. Such a server gets it with its decision.
 pub fn concerns_only_servers(reason: &Reason) -> bool {
@@ -43,8 +47,7 @@ pub(super) fn missing_voter_advice(
 
     let facts = situation.facts;
     let report = facts.voter_list;
-    let mut waiting: Vec<_> = succession::waiting_hosts(cluster, facts.membership).collect();
-    waiting.retain(|host| succession::seeks_vote(host));
+    let waiting = candidates(facts, cluster);
     let is_gone = facts.departure_of(voter.id).is_some();
 
     if waiting.iter().any(|host| succession::replaces_voters(host)) {
@@ -64,7 +67,9 @@ pub(super) fn missing_voter_advice(
         .replace_after
         .filter(|_timeout| report.refused_by.is_empty());
     let condition = match timeout {
-        None if report.refused_by.is_empty() => never_replaced(&[situation.own_name.clone()]),
+        None if report.refused_by.is_empty() => {
+            never_replaced(slice::from_ref(&situation.own_name))
+        }
         None => never_replaced(&report.refused_by),
         Some(_) if is_gone && waiting.is_empty() => "to fill its seat".to_owned(),
         Some(_) if is_gone => "unless a waiting host takes its place within seconds".to_owned(),
@@ -81,6 +86,7 @@ pub(super) fn missing_voter_advice(
 
     if let Some(timeout) = timeout
         && !is_gone
+        && !facts.is_in_maintenance()
     {
         advice.push(Advice::Text(format!(
             "a waiting host takes its place by itself once its instance is terminated, or once no \
@@ -89,6 +95,14 @@ pub(super) fn missing_voter_advice(
         )));
     }
     advice
+}
+
+/// Returns the hosts that wait for a seat, and can be reached.
+fn candidates<'a>(facts: &Facts<'a>, cluster: &'a Cluster) -> Vec<&'a Member> {
+    let mut hosts = Vec::from_iter(succession::waiting_hosts(cluster, facts.membership));
+    hosts.retain(|host| succession::seeks_vote(host));
+    hosts.retain(|host| !facts.contact.unreachable.contains(&host.id));
+    hosts
 }
 
 fn never_replaced(hosts: &[String]) -> String {
@@ -137,7 +151,8 @@ pub(super) fn list_problems(situation: &Situation<'_>) -> Vec<Problem> {
 
     problems.extend(report.missing_creator.as_ref().map(missing_creator));
 
-    if report.is_restarted {
+    let is_recent = |at| situation.facts.now < at + NEW_LIST_NOTE_TIME;
+    if report.restarted_at.is_some_and(is_recent) {
         let message = "the agents have started a new list of voters after the loss of a majority";
         let fix = "if a server runs on these hosts, check its own quorum and data, which the new \
                    list does not restore";
@@ -195,8 +210,7 @@ pub(super) fn vacancy(situation: &Situation<'_>) -> Option<Problem> {
         "the cluster has {} of its {target} voters",
         cluster.voters.len()
     );
-    let waiting = succession::waiting_hosts(cluster, facts.membership)
-        .find(|host| succession::seeks_vote(host));
+    let waiting = candidates(facts, cluster).into_iter().next();
     let advice = match waiting.and_then(|host| Command::add_voter(facts, host.id)) {
         Some(command) => command.only_if("if this persists"),
         None => Advice::Text(

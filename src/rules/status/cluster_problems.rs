@@ -111,6 +111,9 @@ fn lost_quorum(situation: &Situation<'_>, of_voters: &[Problem]) -> Problem {
     let mut advice = harmless_advice(situation, &outage, of_voters);
     if outage.is_hopeless(situation) {
         advice.extend(last_resort_advice(situation, outage));
+    } else if advice.is_empty() && has_just_started(situation) {
+        let wait = "this agent has only just started; check again in half a minute";
+        advice.push(Advice::Text(wait.to_owned()));
     }
     problem.with(advice)
 }
@@ -203,11 +206,8 @@ impl<'a> Outage<'a> {
 
     /// Returns true if the voters within reach cannot restore the quorum, and nothing suggests that the outage will pass.
     fn is_hopeless(&self, situation: &Situation<'_>) -> bool {
-        let facts = situation.facts;
-        let me = facts.membership.members.get(&facts.me);
         // The other hosts may still be booting too, and a voter with another gossip key is running but cannot be heard.
         // If the local voter names a leader, the outage may already be over.
-        let has_just_started = me.is_some_and(|me| facts.now < me.since + BOOT_TIME);
         let has_key_mismatch = situation.voters.iter().any(|voter| voter.has_other_key);
 
         // Until such a disk is usable, nothing shows whether it is the best copy.
@@ -218,10 +218,16 @@ impl<'a> Outage<'a> {
 
         self.shortfall > 0
             && !has_key_mismatch
-            && !has_just_started
+            && !has_just_started(situation)
             && !awaits_disk
             && !situation.has_local_leader()
     }
+}
+
+fn has_just_started(situation: &Situation<'_>) -> bool {
+    let facts = situation.facts;
+    let me = facts.membership.members.get(&facts.me);
+    me.is_some_and(|me| facts.now < me.since + BOOT_TIME)
 }
 
 /// Returns the steps towards a quorum that lose no data.
@@ -666,27 +672,29 @@ fn gossip_problem(situation: &Situation<'_>) -> Option<Problem> {
 /// Returns a problem with this `code` that names the seeds, if this agent has reached none of them. The fix mentions
 /// the gossip key, because an agent does not answer a host with another key, which looks like a fault of the network.
 pub(super) fn silent_seeds(situation: &Situation<'_>, code: Code) -> Option<Problem> {
-    let seeds = Vec::from_iter(
-        situation
-            .facts
-            .contact
-            .silent_seeds
-            .iter()
-            .map(ToString::to_string),
-    );
-    let seed = seeds.first()?;
+    let facts = situation.facts;
+    let seed = facts.contact.silent_seeds.first()?;
+    let seeds = Vec::from_iter(facts.contact.silent_seeds.iter().map(ToString::to_string));
+    let message = format!("no seed is responding: {}", list(&seeds));
+    let problem = Problem::new(code, Some(&situation.own_name), message);
 
-    let key = if situation.facts.has_key() {
+    let me = facts.membership.members.get(&facts.me);
+    let own_ip = me.map(|me| me.addr.ip());
+    if own_ip.is_some_and(|ip| ip.is_loopback()) && !seed.ip().is_loopback() {
+        return Some(problem.with_fix(
+            "restart this agent without a loopback address in --bind and --advertise, because no \
+             other host can reach that",
+        ));
+    }
+
+    let key = if facts.has_key() {
         "that this host has their gossip key, and not the key or secrets of another cluster"
     } else {
         "whether they have a gossip key, which this host lacks"
     };
-    let fix = format!(
+    Some(problem.with_fix(format!(
         "start the agents there; if they run, check that these are their gossip ports (7946 by \
          default) and open for TCP and UDP, and {key}; `chronik-agent join {seed}` shows why that \
-         seed fails"
-    );
-
-    let message = format!("no seed is responding: {}", list(&seeds));
-    Some(Problem::new(code, Some(&situation.own_name), message).with_fix(fix))
+         seed fails, such as another --cluster"
+    )))
 }

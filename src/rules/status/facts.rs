@@ -11,6 +11,7 @@ use chronik_core::{
     membership::Membership,
     mode::{self, VoterSource},
     node::NodeId,
+    problem_code::Code,
     quorum::Quorum,
     shared_state::verdict::Verdict,
     succession::{Departure, RenewalRefused, VoterListReport},
@@ -233,6 +234,11 @@ impl Facts<'_> {
         self.verdict.map(|verdict| verdict.is_writable)
     }
 
+    pub(super) fn is_in_maintenance(&self) -> bool {
+        let mut problems = self.standalone.iter();
+        problems.any(|problem| problem.code == Code::Maintenance)
+    }
+
     pub(super) fn has_key(&self) -> bool {
         !self.encryption.keys.is_empty()
     }
@@ -253,10 +259,11 @@ impl Facts<'_> {
             return None;
         }
 
-        let has_joined = self
-            .membership
-            .active()
-            .any(|member| member.addr == sender.from);
+        // A sender over TCP has another port than its member.
+        let has_joined = self.membership.active().any(|member| {
+            let is_newcomer = member.addr.ip() == sender.from.ip() && member.since >= sender.at;
+            is_newcomer || member.addr == sender.from
+        });
         if has_joined { None } else { Some(sender) }
     }
 

@@ -88,17 +88,40 @@ pub(super) fn failed_members(situation: &Situation<'_>, listed: &[Problem]) -> O
     failed.sort_by(|one, other| alphanumeric_sort::compare_str(&one.name, &other.name));
 
     let first = failed.first()?;
-    let forget = Command::forget(situation.facts, first.id?)
-        .map(|command| command.only_if(format!("if {} is permanently gone", first.name)));
+    let condition = format!("if {} is permanently gone", label(situation, first));
+    let forget = Command::forget(situation.facts, first.id?);
+    let forget = forget.map(|command| command.only_if(condition));
 
-    let names = Vec::from_iter(failed.iter().map(|host| host.name.clone()));
-    let message = format!("{} failed: {}", plural(names.len(), "agent"), list(&names));
+    // The agent of a host that has a live namesake has probably been started already.
+    let stopped = failed
+        .iter()
+        .filter(|host| !has_live_namesake(situation, host));
+    let stopped = Vec::from_iter(stopped.map(|host| host.name.clone()));
+    let start = (!stopped.is_empty()).then_some(Advice::On(Task::StartAgent, stopped));
+
+    let labels = Vec::from_iter(failed.iter().map(|host| label(situation, host)));
+    let message = format!(
+        "{} failed: {}",
+        plural(labels.len(), "agent"),
+        list(&labels)
+    );
     let problem = Problem::new(Code::MemberFailed, None, message);
-    Some(
-        problem
-            .with([Advice::On(Task::StartAgent, names)])
-            .with(forget),
-    )
+    Some(problem.with(start).with(forget))
+}
+
+/// Returns the name of `host`, with its address if a live host has the same name.
+fn label(situation: &Situation<'_>, host: &HostState) -> String {
+    match situation.member(host) {
+        Some(member) if has_live_namesake(situation, host) => {
+            format!("{} at {}", host.name, member.addr)
+        }
+        _ => host.name.clone(),
+    }
+}
+
+fn has_live_namesake(situation: &Situation<'_>, host: &HostState) -> bool {
+    let mut others = situation.hosts.iter().filter(|other| other.id != host.id);
+    others.any(|other| other.name == host.name && other.has_agent())
 }
 
 fn cut_off(situation: &Situation<'_>) -> Problem {
@@ -160,30 +183,50 @@ fn unresponsive_members(situation: &Situation<'_>, listed: &[Problem]) -> Option
 
 /// Names the agents that have not answered this one directly over UDP. The firewall may be on either side.
 fn closed_ports(situation: &Situation<'_>) -> Vec<Problem> {
-    let kinds = [
-        (Remark::TcpOnly, "only over TCP", "UDP"),
-        (Remark::Indirect, "only through other agents", "UDP and TCP"),
+    let notes = [
+        closed_port(situation, &Remark::TcpOnly, "only over TCP", "UDP"),
+        closed_port(
+            situation,
+            &Remark::Indirect,
+            "only through other agents",
+            "UDP and TCP",
+        ),
     ];
+    notes.into_iter().flatten().collect()
+}
 
-    let mut notes = Vec::new();
-    for (remark, path, protocols) in kinds {
-        let mut hosts = situation.hosts.iter();
-        let first = hosts.find(|host| host.remarks.contains(&remark));
-        let Some(first) = first.and_then(|host| situation.member(host)) else {
-            continue;
-        };
+fn closed_port(
+    situation: &Situation<'_>,
+    remark: &Remark,
+    path: &str,
+    protocols: &str,
+) -> Option<Problem> {
+    let is_affected = |host: &HostState| host.remarks.contains(remark);
+    let first = situation.hosts.iter().find(|host| is_affected(host))?;
+    let port = situation.member(first)?.addr.port();
 
-        let names = names_of(situation, |host| host.remarks.contains(&remark));
-        let hosts = list(&names);
-        let message = format!("the last probe reached {hosts} {path}");
-        let fix = format!(
-            "if this persists, open port {} for {protocols} in both directions between this host \
-             and {hosts}",
-            first.addr.port()
-        );
-        notes.push(Problem::note(Code::GossipBlocked, only_host(&names), message).with_fix(fix));
+    let names = names_of(situation, is_affected);
+    let hosts = list(&names);
+    let message = format!("the last probe reached {hosts} {path}");
+    let note = Problem::note(Code::GossipBlocked, only_host(&names), message);
+    let open_port = format!(
+        "open port {port} for {protocols} in both directions between this host and {hosts}"
+    );
+
+    let membership = situation.facts.membership;
+    let others = membership.active().count().saturating_sub(1);
+    if names.len() < others {
+        return Some(note.with_fix(format!("if this persists, {open_port}")));
     }
-    notes
+
+    // It concerns all the others, so the cause is probably here.
+    let addr = membership.members.get(&situation.facts.me)?.addr;
+    let note = note.with_fix(format!(
+        "if this persists, make sure that this agent's --advertise address, {addr}, leads to it, \
+         and {open_port}"
+    ));
+    let is_cause = situation.lacks_quorum() && situation.has_only_agents;
+    Some(if is_cause { note.leading() } else { note })
 }
 
 /// Names the hosts without a vote whose servers have data, but do not respond. Only their own agents know whether they
@@ -225,10 +268,5 @@ fn is_listed(situation: &Situation<'_>, host: &HostState, listed: &[Problem]) ->
         let is_about_service = matches!(problem.code, Code::EndpointFailing | Code::HostDraining);
         problem.node.as_ref() == Some(&host.name) && !is_about_service
     });
-    if !is_named {
-        return false;
-    }
-
-    let mut others = situation.hosts.iter().filter(|other| other.id != host.id);
-    host.has_vote() || !others.any(|other| other.name == host.name && other.has_agent())
+    is_named && (host.has_vote() || !has_live_namesake(situation, host))
 }

@@ -7,7 +7,7 @@ use chronik_core::{
 };
 
 use super::{
-    advice::{Advice, Platform},
+    advice::{Advice, Platform, Task},
     agent_voters,
     cluster_problems::silent_seeds,
     condition::condition_of,
@@ -58,12 +58,13 @@ pub(super) fn local_problems(situation: &Situation<'_>, listed: &[Problem]) -> V
 
     let standalone = facts.standalone.iter().filter(|problem| is_new(problem));
     for problem in standalone {
+        let mut problem = problem.clone();
         // A provider that finds nobody is the cause of the other problems of a lone agent.
-        let is_first = problem.code == Code::ProviderEmpty;
-        problems.push(Problem {
-            is_first,
-            ..problem.clone()
-        });
+        problem.is_first = problem.code == Code::ProviderEmpty;
+        if problem.code == Code::HostExpectsCluster && situation.lacks_quorum() {
+            problem = problem.leading();
+        }
+        problems.push(problem);
     }
     problems
 }
@@ -241,8 +242,8 @@ fn advice_for_reason(
         return Some(Advice::Text(format!(
             "if both clusters are wanted, see \"Split brain\" in runbook.md; only if one is to be \
              abandoned, run either {} or {}",
-            keep(ours),
-            keep(rival)
+            keep(ours.min(rival)),
+            keep(ours.max(rival))
         )));
     }
 
@@ -415,7 +416,15 @@ fn gossip_key_notes(situation: &Situation<'_>) -> Vec<Problem> {
             sender.from.ip(),
             sender.why
         );
-        notes.push(note(message));
+        let is_alone = situation.facts.membership.active().count() == 1;
+        let is_of_voter = situation.voters.iter().any(|voter| voter.has_other_key);
+
+        if is_alone && situation.lacks_quorum() && !is_of_voter {
+            let advice = Task::ShareKey.on(&sender.from.ip().to_string());
+            notes.push(note(message).with([advice]).leading());
+        } else {
+            notes.push(note(message));
+        }
     }
     // `trouble` is the error from the last change of the keyring or reload of the key file.
     if let Some(trouble) = &situation.facts.encryption.trouble {

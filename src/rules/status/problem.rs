@@ -50,6 +50,15 @@ impl Problem {
         self.with([Advice::Text(fix.into())])
     }
 
+    /// Puts this before the other problems, of which it is the likely cause.
+    pub(super) fn leading(self) -> Self {
+        Self {
+            degrades: true,
+            is_first: true,
+            ..self
+        }
+    }
+
     pub(super) fn with(mut self, advice: impl IntoIterator<Item = Advice>) -> Self {
         self.advice.extend(advice);
         self

@@ -96,6 +96,14 @@ impl<'a> Situation<'a> {
         self.facts.contact.view.completeness == Completeness::CutOff
     }
 
+    /// Returns true if this agent has yet to find a cluster, or sees no quorum in it.
+    pub(super) fn lacks_quorum(&self) -> bool {
+        matches!(
+            self.phase,
+            Phase::Forming | Phase::Unreached | Phase::NoQuorum
+        )
+    }
+
     /// Returns the number of further voters that a quorum needs.
     pub(super) fn needed(&self) -> usize {
         self.facts.quorum.required.saturating_sub(self.available)

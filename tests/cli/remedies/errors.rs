@@ -50,6 +50,10 @@ fn coverage_table() -> Vec<(&'static str, MessageCoverage)> {
             "`chronik-agent bootstrap create` on one host",
             Test("status_gives_the_command_when_the_creator_is_lost"),
         ),
+        (
+            "to put a drained host back in service",
+            Test("host_draining_ends_with_the_drain"),
+        ),
         ("the agents keep as many voters as", succeeded()),
         ("the cluster keeps its {0} voters", succeeded()),
         ("Fix what `chronik-agent discovery` shows", Informational),
@@ -63,7 +67,7 @@ fn coverage_table() -> Vec<(&'static str, MessageCoverage)> {
         ),
         (
             "`chronik-agent discover SPEC` tries out another",
-            Test("mistyped_tag_is_a_problem_and_the_right_one_is_none"),
+            Test("test_mistyped_tag_is_a_problem_and_the_right_one_is_none"),
         ),
         (
             "fix the lookup that `chronik-agent discovery` shows",
@@ -380,10 +384,6 @@ fn coverage_table() -> Vec<(&'static str, MessageCoverage)> {
         ("is neither a voter nor a learner: see", Informational),
         ("this host is not a voter yet: see", Informational),
         ("this host is not a voter: see", Informational),
-        (
-            "`chronik-agent status` shows any further step",
-            Informational,
-        ),
         (
             "the local server has not reported any members yet",
             Informational,

@@ -104,6 +104,8 @@ fn member_failed_ends_with_the_printed_command_despite_a_namesake() {
     wait_until(&watcher, "/v1/status", |status| status["agents_alive"] == 3);
 
     old.kill();
+    let fix = await_fix(&watcher, "member_failed", &format!("web at {}", addrs[1]));
+    assert!(!fix.contains("start the agent"), "{fix}");
     run_printed_command(&watcher, "member_failed", "forget");
 
     await_no_problem(&watcher);
@@ -175,9 +177,7 @@ fn host_draining_ends_with_the_drain() {
     let agent = AgentProcess::start(&["--endpoint", "web=:1"]);
     let drained = run(["drain", &agent.http_flag()]);
     assert_eq!(drained.code, 0, "{drained:?}");
-    wait_until(&agent, "/v1/status", |status| {
-        problem(status, "host_draining").is_some()
-    });
+    await_fix(&agent, "host_draining", "`chronik-agent drain --cancel`");
 
     assert_eq!(run(["drain", "--cancel", &agent.http_flag()]).code, 0);
 
@@ -199,6 +199,52 @@ fn voter_failed_ends_with_a_new_host_and_the_printed_command() {
     run_printed_command(&agents[0], "member_failed", "forget");
 
     await_no_problem(&agents[0]);
+}
+
+#[test]
+fn unreachable_host_is_given_no_seat() {
+    let slots = agent_slots(3);
+    let (mut agents, _) = bootstrap_without_polling(&slots);
+    let (addrs, _) = addrs(2);
+    let flags = [
+        ["--advertise", &addrs[1]],
+        ["--join", &slots[0].gossip],
+        ["--bootstrap-expect", "3"],
+    ];
+    let _unreachable = start("new", &addrs[0], flags.as_flattened());
+    await_fix(&agents[0], "member_unreachable", "--advertise");
+
+    let lost = agents[2].get("/v1/info").json()["id"].clone();
+    agents[2].kill();
+    await_fix(&agents[0], "voter_failed", "start a new host");
+
+    let at = agents[0].http_flag();
+    let output = run(["voters", "replace", lost.as_str().unwrap(), "--yes", &at]);
+    assert!(
+        output.stderr.contains("new cannot be reached"),
+        "{output:?}"
+    );
+}
+
+#[test]
+fn wrong_key_is_the_first_problem_of_a_lone_agent() {
+    let (addrs, _) = addrs(2);
+    let dir = TestDir::new();
+    let key = dir.private_file("key", &run(["keygen"]).stdout);
+    let key_flags = ["--encrypt-key-file", &key];
+
+    let mut lone = start("lone", &addrs[0], &["--bootstrap-expect", "3"]);
+    let other_flags = [&key_flags[..], &["--join", &addrs[0]]].concat();
+    let _other = start("other", &addrs[1], &other_flags);
+    await_fix(&lone, "gossip_key", "the same --encrypt-key-file");
+    let status = lone.get("/v1/status").json();
+    assert_eq!(status["problems"][0]["code"], "gossip_key");
+
+    lone.kill();
+    let lone_flags = [&key_flags[..], &["--join", &addrs[1]]].concat();
+    let lone = start("lone", &addrs[0], &lone_flags);
+
+    await_no_problem(&lone);
 }
 
 #[test]
@@ -285,7 +331,7 @@ fn listen(addr: &str) -> TcpListener {
 }
 
 fn problem<'a>(status: &'a Value, code: &str) -> Option<&'a Value> {
-    let mut problems = status["problems"].as_array().unwrap().iter();
+    let mut problems = status["problems"].as_array()?.iter();
     problems.find(|problem| problem["code"] == code)
 }
 

@@ -208,13 +208,13 @@ impl Run {
     /// A host that has had an event can only lose its power afterwards. The service's hosts are hit most often.
     fn choose_event(&self, rng: &mut StdRng) -> Option<(HostIndex, Event)> {
         let host = if rng.random() {
-            *self.serving.choose(rng).unwrap()
+            *self.serving.choose(rng)?
         } else {
             rng.random_range(0..self.fleet.size())
         };
 
         let event = match self.last_event(host) {
-            None | Some(Event::Reinstall) => *EVENTS.choose(rng).unwrap(),
+            None | Some(Event::Reinstall) => *EVENTS.choose(rng)?,
             Some(Event::PowerLoss | Event::Leave) => return None,
             Some(_) => Event::PowerLoss,
         };

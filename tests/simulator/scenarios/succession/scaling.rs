@@ -387,6 +387,7 @@ fn every_host_names_the_stopped_instance_that_blocks_a_new_list() {
         let report = group.cluster.world.machine(*host).voter_list();
         assert_eq!(report.obstacle, None);
         assert!(report.is_restarted);
+        assert!(report.restarted_at.is_some());
     }
 }
 
