@@ -209,6 +209,8 @@ def test_instances_discover_each_other_despite_an_outage_of_ec2(aws, cluster):
 
     eventually(check_members)
     eventually(check_zones)
+    # The first poll came before the other instances were launched.
+    eventually(lambda: len(provider_status(first)["addrs"]) == 3)
     instance = provider_status(first)["instances"][f"{second.ip}:7946"]
     assert (instance["id"], instance["state"]) == (group.instance_ids[second], "running")
 
