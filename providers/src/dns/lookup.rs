@@ -50,6 +50,31 @@ impl DnsLookupResult {
         }
     }
 
+    /// Records SRV targets whose queries were not answered in time. They may well have addresses.
+    fn record_timed_out_targets(&mut self, count: usize) {
+        if count > 0 {
+            let warning =
+                format!("{count} SRV targets were not resolved within {TARGETS_TIMEOUT:?}");
+            self.record_problem(&DnsLookupError::Failed(warning));
+        }
+    }
+
+    /// Returns this result for the service `name`, or an error if none of its targets has an address.
+    fn require_address(self, name: &Name) -> Result<Self, DnsLookupError> {
+        // If every target is `.`, there are no warnings either, and the empty result is a success.
+        if !self.addrs.is_empty() || self.warnings.is_empty() {
+            return Ok(self);
+        }
+
+        let problems = self.warnings.join("; ");
+        let message = format!("no target of {name} has an address: {problems}");
+        if self.coverage == Coverage::Complete {
+            Err(DnsLookupError::NotFound(message))
+        } else {
+            Err(DnsLookupError::Failed(message))
+        }
+    }
+
     fn record_ttl(&mut self, ttl: u32) {
         self.min_ttl = Some(self.min_ttl.map_or(ttl, |min| min.min(ttl)));
     }
@@ -132,17 +157,7 @@ pub(crate) async fn service(
     }
 
     resolve_targets(servers, targets, &mut found).await;
-
-    // If every target is `.`, there are no warnings either, and the empty result is a success.
-    if found.addrs.is_empty() && !found.warnings.is_empty() {
-        let problems = found.warnings.join("; ");
-        let message = format!("no target of {name} has an address: {problems}");
-        if found.coverage == Coverage::Complete {
-            return Err(DnsLookupError::NotFound(message));
-        }
-        return Err(DnsLookupError::Failed(message));
-    }
-    Ok(found)
+    found.require_address(name)
 }
 
 /// Adds the addresses of the SRV targets to `found`, and warnings about targets that fail or are not resolved in time.
@@ -178,11 +193,7 @@ async fn resolve_targets(
 
     // The answers arrive in any order.
     found.warnings.sort();
-    if unresolved > 0 {
-        let warning =
-            format!("{unresolved} SRV targets were not resolved within {TARGETS_TIMEOUT:?}");
-        found.record_problem(&DnsLookupError::Failed(warning));
-    }
+    found.record_timed_out_targets(unresolved);
 }
 
 /// Resolves the A and AAAA records of `name`, and gives every address the same port.
@@ -316,4 +327,36 @@ fn ip(record: WithTtl<RData>) -> Option<WithTtl<IpAddr>> {
         data,
         ttl: record.ttl,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn service_is_absent_only_if_no_target_has_timed_out() {
+        for (timed_out, is_absent) in [(0, true), (1, false)] {
+            let mut found = DnsLookupResult::default();
+            found.record_problem(&DnsLookupError::NoSuchName("a does not exist".to_owned()));
+            found.record_timed_out_targets(timed_out);
+
+            let error = found.require_address(&Name::root()).unwrap_err();
+
+            assert_eq!(error.is_absence(), is_absent, "{error:?}");
+        }
+    }
+
+    #[test]
+    fn target_that_has_timed_out_leaves_the_list_incomplete() {
+        let mut found = DnsLookupResult::default();
+        found.addrs.insert(PrioritizedAddr {
+            priority: 0,
+            addr: "10.0.0.1:7946".parse().unwrap(),
+        });
+        found.record_timed_out_targets(1);
+
+        let found = found.require_address(&Name::root()).unwrap();
+
+        assert_eq!(found.coverage, Coverage::Unresolved);
+    }
 }

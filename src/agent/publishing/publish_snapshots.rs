@@ -398,7 +398,7 @@ impl Publisher {
 
     fn is_outdated(&self, machine: &Machine) -> bool {
         let last = &self.latest;
-        last.membership.index != machine.membership().index + self.view.completeness_changes
+        last.membership.index != self.view.tracker.members_index(machine.membership())
             || self.has_cluster_news(machine)
     }
 
@@ -439,7 +439,8 @@ impl Publisher {
             )
         };
         let view = self.view.tracker.current().clone();
-        Arc::make_mut(&mut next.membership).index += self.view.completeness_changes;
+        Arc::make_mut(&mut next.membership).index =
+            self.view.tracker.members_index(machine.membership());
 
         let Assessment {
             status,

@@ -22,8 +22,6 @@ use crate::{
 pub(crate) struct ViewDriver {
     pub(crate) tracker: ViewTracker,
     prober: Prober,
-    /// How often the view has become complete or incomplete. Each time counts in the published index of the members.
-    pub(crate) completeness_changes: u64,
     is_stopped: bool,
 }
 
@@ -32,7 +30,6 @@ impl ViewDriver {
         Self {
             tracker: ViewTracker::new(remembered, about.started.instant),
             prober: Prober::new(about.bound.ip()),
-            completeness_changes: 0,
             is_stopped: false,
         }
     }
@@ -61,16 +58,7 @@ impl ViewDriver {
             has_clients: *channels.has_clients.borrow(),
             confirmed_servers,
         };
-
-        let was_complete = self.tracker.current().is_complete();
-        let has_changed = self.tracker.update(&inputs, now);
-
-        let view = self.tracker.current();
-        if view.is_complete() != was_complete {
-            tracing::debug!(completeness = ?view.completeness, "the view of the members has changed");
-            self.completeness_changes += 1;
-        }
-        has_changed
+        self.tracker.update(&inputs, now)
     }
 
     /// Keeps the view as it is. An agent that is leaving no longer follows the others.

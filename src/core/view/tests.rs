@@ -252,6 +252,22 @@ fn restarted_agent_gives_up_on_members_that_do_not_return() {
 }
 
 #[test]
+fn index_of_the_members_rises_when_the_view_becomes_complete() {
+    let mut agent = TestAgent::restarted_remembering([2, 3]);
+    agent.service_probe_result = Connected;
+    agent.set_peer_status(2, Alive);
+    agent.set_peer_status(3, Left);
+    assert_eq!(agent.view_completeness(), Joining);
+    let before = agent.tracker.members_index(&agent.membership);
+
+    agent.service_probe_result = OPEN;
+    agent.update_view();
+
+    assert_eq!(agent.view_completeness(), Complete);
+    assert!(agent.tracker.members_index(&agent.membership) > before);
+}
+
+#[test]
 fn restarted_agent_probes_the_members_that_are_still_restarting() {
     let running_peer = 2;
     let restarting_peer = 3;

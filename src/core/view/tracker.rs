@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     gossip::Silence,
-    membership::{Member, MemberStatus},
+    membership::{Member, MemberStatus, Membership},
     node::NodeId,
 };
 
@@ -35,6 +35,8 @@ pub struct ViewTracker {
     hosts: BTreeMap<NodeId, Host>,
     rule: CompletenessRule,
     current: Arc<View>,
+    /// How often the view has become complete or incomplete.
+    completeness_changes: u64,
     /// The last time at which this agent heard from none of the live members.
     deaf_at: Option<Instant>,
     /// The last time at which a port has become unreachable.
@@ -53,6 +55,7 @@ impl ViewTracker {
             hosts: BTreeMap::new(),
             rule: CompletenessRule::new(remembered.clone(), now),
             current: Arc::default(),
+            completeness_changes: 0,
             deaf_at: None,
             unreachable_at: None,
             activity: Activity::Calm,
@@ -65,6 +68,12 @@ impl ViewTracker {
 
     pub fn current(&self) -> &Arc<View> {
         &self.current
+    }
+
+    /// Returns the index that readers see for `membership`. It also rises when the view becomes complete or incomplete,
+    /// which ends their long polls.
+    pub fn members_index(&self, membership: &Membership) -> u64 {
+        membership.index + self.completeness_changes
     }
 
     pub fn is_listed(&self, id: NodeId) -> bool {
@@ -96,7 +105,13 @@ impl ViewTracker {
         self.mark_replaced_hosts();
         self.update_absences(inputs, now);
 
+        let was_complete = self.current.is_complete();
         let has_changed = self.update_view(inputs, now);
+        if self.current.is_complete() != was_complete {
+            tracing::debug!(completeness = ?self.current.completeness, "the view of the members has changed");
+            self.completeness_changes += 1;
+        }
+
         self.activity = self.assess_activity(&self.current, now);
         self.next_update = self
             .hosts

@@ -95,6 +95,21 @@ mod tests {
     }
 
     #[test]
+    fn provider_that_once_worked_degrades_from_its_third_failure() {
+        for (failures, degrades) in [(1, false), (2, false), (3, true), (4, true)] {
+            let mut snapshot = snapshot(&[&["10.0.0.1:7946"]], true);
+            let report = &mut Arc::make_mut(&mut snapshot.discovery).providers[0];
+            report.error = Some("access is denied".into());
+            report.failures = failures;
+
+            let problems = problems(&snapshot);
+
+            assert_eq!(problems[0].code, Code::ProviderFailed);
+            assert_eq!(problems[0].degrades, degrades, "{failures}");
+        }
+    }
+
+    #[test]
     fn provider_that_has_not_answered_yet_is_no_problem() {
         let mut snapshot = snapshot(&[&[]], false);
         Arc::make_mut(&mut snapshot.discovery).providers[0].answered = None;
