@@ -3,5 +3,6 @@
 mod cloud_region;
 pub(super) mod cloud_tags;
 pub(super) mod peer_cache;
+pub(super) mod provider_reports;
 pub(super) mod provider_updates;
 pub(super) mod seed_polling;

@@ -232,7 +232,7 @@ impl EventLoop {
                 self.replies.reply_after_iteration(reply, announced);
             }
             ConfigureCommand::Providers { reports, reply } => {
-                self.publisher.set_providers(reports);
+                self.publisher.providers.replace(reports);
                 self.apply_provider_results(now);
                 self.replies.reply_after_iteration(reply, ());
             }
@@ -309,10 +309,10 @@ impl EventLoop {
 
     /// Stores the provider update `first`, and all that are queued behind it.
     pub(super) fn handle_provider_updates(&mut self, first: SeedUpdate, now: Instant) {
-        // `update_provider` returns true if the update carries a new poll, and not just another change of status.
-        let mut has_polled = self.publisher.update_provider(first);
+        // `update` returns true if the update carries a new poll, and not just another change of status.
+        let mut has_polled = self.publisher.providers.update(first);
         while let Some(update) = self.inputs.provider_updates.try_recv(now) {
-            has_polled |= self.publisher.update_provider(update);
+            has_polled |= self.publisher.providers.update(update);
         }
 
         // Applying results rescans all seeds and starts a round of dials, so do it once for all providers.
@@ -330,7 +330,9 @@ impl EventLoop {
 
     /// Passes the providers' current seeds, zone and region to the state machine.
     fn apply_provider_results(&mut self, now: Instant) {
-        self.publisher.announce_location(&mut self.machine, now);
+        self.publisher
+            .providers
+            .announce_location(&mut self.machine, now);
         // The first join must not offer an address that a container bridge may hide.
         if self.publisher.bridge_watch.is_some() && self.leaving.deadline.is_none() {
             self.publisher.apply_results(&mut self.machine, now);

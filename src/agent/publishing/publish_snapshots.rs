@@ -8,20 +8,19 @@ use std::{
 };
 
 use chronik_core::{
-    discovery::{ProviderSeeds, ProviderTraits},
     gossip::{DialStats, Gossip},
     machine::Machine,
-    membership::{Membership, ReservedTag},
+    membership::Membership,
     mode::shows_server,
     node::NodeId,
-    view::{View, announced_check, check_failures, check_results, endpoint_ips},
+    view::View,
 };
 use chronik_rules::planner::SharedState;
 use tokio::sync::watch;
 
 use super::{
-    directive_log, member_servers, snapshot_schedule::SnapshotSchedule, view_driver::ViewDriver,
-    wait_reason_log::ReasonLog,
+    announcements, directive_log, member_servers, snapshot_schedule::SnapshotSchedule,
+    view_driver::ViewDriver, wait_reason_log::ReasonLog,
 };
 use crate::{
     agent::{
@@ -29,19 +28,17 @@ use crate::{
         events::{
             dispatch::Dispatcher, server_changes::ServerChanges, snapshot_diff::SnapshotDiffer,
         },
-        seeds::cloud_tags::Location,
+        seeds::provider_reports::ProviderReports,
     },
     handle::LoopChannels,
-    net::own_instance,
     notice::{Event, History},
     operator::loop_hooks::{Assessment, LoopHooks},
     os::quota::QuotaUsage,
-    retry_join::{ProviderPoller, SeedUpdate},
+    retry_join::ProviderPoller,
     servers::PolledServerStatus,
     services::server_list::ShownServers,
     snapshot::{
-        AgentStartupInfo, Discovery, FullSnapshot, MemberVersions, ProviderReport, Snapshot,
-        StateWriteStats,
+        AgentStartupInfo, Discovery, FullSnapshot, MemberVersions, Snapshot, StateWriteStats,
     },
 };
 
@@ -56,8 +53,7 @@ const MEMBERS_LOG_TARGET: &str = "chronik_agent::members";
 /// The publisher of the agent's state for the API and other tasks.
 pub(crate) struct Publisher {
     about: Arc<AgentStartupInfo>,
-    discovery: Arc<Discovery>,
-    location: Location,
+    pub(crate) providers: ProviderReports,
     /// `None` unless the agent has chosen one of its own addresses, and can restart itself.
     pub(crate) bridge_watch: Option<BridgeWatch>,
     pub(crate) channels: Arc<LoopChannels>,
@@ -86,14 +82,11 @@ impl Publisher {
         remembered: &BTreeMap<SocketAddr, NodeId>,
     ) -> (Self, watch::Receiver<Arc<Snapshot>>) {
         let now = about.started.instant;
-        // Each run counts its indexes from another base, so that a long poll from before a restart returns at once.
-        let discovery = Arc::new(Discovery {
-            index: about.index_base() + 1,
-            providers: pollers.iter().map(ProviderPoller::report).collect(),
-        });
+        let channels = Arc::new(LoopChannels::default());
+        let providers = ProviderReports::new(pollers, about.clone(), channels.clone());
         let first = Arc::new(Snapshot {
             notices: Arc::new(History::starting_after(about.index_base())),
-            ..snapshot(machine, &about, &discovery, None, None, now)
+            ..snapshot(machine, &about, providers.current(), None, None, now)
         });
 
         let view = ViewDriver::new(remembered, &about);
@@ -103,16 +96,11 @@ impl Publisher {
             versions: versions(machine),
             ..FullSnapshot::new(first)
         });
-        let channels = Arc::new(LoopChannels::default());
         channels.latest.send_replace(Some(latest.clone()));
-        channels
-            .seeds
-            .send_replace(pollers.iter().map(ProviderPoller::seeds).collect());
 
         let publisher = Self {
             about,
-            discovery,
-            location: Location::default(),
+            providers,
             bridge_watch: None,
             channels,
             server: None,
@@ -153,46 +141,12 @@ impl Publisher {
         self.schedule.record_activity(now);
     }
 
-    /// Passes the other tasks' latest results to the state machine: the gossip tags for a detach and for the endpoint
-    /// checks, and any request to replace a voter.
+    /// Exchanges the latest results between the state machine and the other tasks.
     pub(crate) fn apply_results(&mut self, machine: &mut Machine, now: Instant) {
         self.publish_join_results(machine.gossip());
         let is_address_pending = self.watch_bridge(machine, now);
 
-        let detach = *self.channels.detach.borrow();
-        let (results, announced) = {
-            let own_checks = self.channels.endpoint_checks.borrow();
-            (own_checks.results(), own_checks.announced())
-        };
-        let check_specs = announced_check::encode(&announced);
-        // On another host, the present address may be that of an unrelated container.
-        let is_withdrawn = *self.channels.is_draining.borrow() || is_address_pending;
-        let checks = check_results::encode(
-            &results,
-            &machine.gossip().own_metadata().endpoints,
-            is_withdrawn,
-        );
-        let failures = check_failures::encode(self.channels.endpoint_checks.borrow().failures());
-        let endpoint_ips = endpoint_ips::encode(
-            &machine.gossip().own_metadata().endpoints,
-            &self.channels.resolved_names.borrow(),
-            machine.me().addr().ip(),
-        );
-        let events = self.channels.user_events.tag.borrow().clone();
-        let tags = [
-            (ReservedTag::Events, events.as_deref()),
-            (ReservedTag::Detach, detach),
-            (ReservedTag::Checks, checks.as_deref()),
-            (ReservedTag::CheckFailures, failures.as_deref()),
-            (ReservedTag::CheckSpecs, check_specs.as_deref()),
-            (ReservedTag::EndpointIps, endpoint_ips.as_deref()),
-        ];
-        machine.set_tags(tags, now);
-        machine.set_cloud_tags(&self.channels.cloud_tags.borrow(), now);
-
-        machine.request_succession(*self.channels.succession_request.borrow());
-        machine.set_replace_after(*self.channels.replace_after.borrow());
-        machine.set_retiring(*self.channels.is_retiring.borrow());
+        announcements::apply(machine, &self.channels, is_address_pending, now);
     }
 
     /// Gossips what the operator announces, and reaps terminated members. This reads the tags of every member.
@@ -235,7 +189,7 @@ impl Publisher {
         let Some(watch) = &mut self.bridge_watch else {
             return false;
         };
-        let verdict = watch.update(machine, &self.discovery.providers, now);
+        let verdict = watch.update(machine, &self.providers.current().providers, now);
 
         let is_pending = matches!(verdict, BridgeVerdict::Undecided | BridgeVerdict::Move(_));
         machine.await_address(is_pending);
@@ -248,73 +202,6 @@ impl Publisher {
                 .send_replace(Some(addr));
         }
         is_pending || verdict == BridgeVerdict::Unverified
-    }
-
-    /// Stores a provider's status. Returns true if it has been polled since its previous status.
-    pub(crate) fn update_provider(&mut self, update: SeedUpdate) -> bool {
-        let SeedUpdate {
-            position,
-            report,
-            seeds,
-        } = update;
-        let discovery = Arc::make_mut(&mut self.discovery);
-        let Some(known) = discovery.providers.get_mut(position) else {
-            return false;
-        };
-        // Ignore a late report from a provider that a reload has just replaced.
-        if known.spec != report.spec {
-            return false;
-        }
-
-        let has_polled = known.polls != report.polls;
-        *known = report;
-        discovery.index += 1;
-        self.channels
-            .seeds
-            .send_modify(|providers| providers[position] = seeds);
-        has_polled
-    }
-
-    /// Replaces the list of providers. One that stays keeps its seeds, and the traits of a new one come with its first poll.
-    pub(crate) fn set_providers(&mut self, reports: Vec<ProviderReport>) {
-        let known = self.channels.seeds.borrow().clone();
-        let providers = reports.iter().map(|report| {
-            if let Some(kept) = known.iter().find(|seeds| seeds.spec() == report.spec) {
-                return kept.clone();
-            }
-            let traits = ProviderTraits::default();
-            ProviderSeeds::new(report.provider, report.spec.clone(), traits).into()
-        });
-        self.channels.seeds.send_replace(providers.collect());
-
-        self.discovery = Arc::new(Discovery {
-            index: self.discovery.index + 1,
-            providers: reports,
-        });
-    }
-
-    /// Gossips the zone and the region that the providers report for this host, and keeps them for the next start.
-    pub(crate) fn announce_location(&mut self, machine: &mut Machine, now: Instant) {
-        if let Some((provider, zone)) = self.own_zone() {
-            machine.note_zone(&zone, now);
-            self.location.record(provider, &zone);
-        }
-
-        let providers = self.channels.seeds.borrow();
-        let is_waiting = providers
-            .iter()
-            .any(|seeds| !seeds.has_answered() || seeds.has_outage());
-        let tags = &self.channels.cloud_tags;
-        tags.send_if_modified(|tags| self.location.write(tags, is_waiting));
-        machine.set_cloud_tags(&tags.borrow(), now);
-    }
-
-    /// Returns the zone that a provider reports for this host, and that provider's name.
-    fn own_zone(&self) -> Option<(&'static str, String)> {
-        self.discovery.providers.iter().find_map(|report| {
-            let instance = own_instance::find(&report.instances, self.about.advertised)?;
-            Some((report.provider, instance.zone.clone()?))
-        })
     }
 
     /// Stores the latest observation of the local server.
@@ -393,7 +280,7 @@ impl Publisher {
 
     /// A provider's poll gets a snapshot, but does not end the fleet's rest.
     fn has_discovery_news(&self) -> bool {
-        self.latest.discovery.index != self.discovery.index
+        self.latest.discovery.index != self.providers.current().index
     }
 
     fn is_outdated(&self, machine: &Machine) -> bool {
@@ -424,7 +311,14 @@ impl Publisher {
             budgets: quotas,
             writes,
             notices: last.notices.clone(),
-            ..snapshot(machine, &self.about, &self.discovery, server, leave_by, now)
+            ..snapshot(
+                machine,
+                &self.about,
+                self.providers.current(),
+                server,
+                leave_by,
+                now,
+            )
         };
 
         let has_new_view = if next.leaving {

@@ -1,0 +1,117 @@
+//! Keeps the latest report and the seeds of each provider, and this host's location as they give it.
+
+use std::{sync::Arc, time::Instant};
+
+use chronik_core::{
+    discovery::{ProviderSeeds, ProviderTraits},
+    machine::Machine,
+};
+
+use super::cloud_tags::Location;
+use crate::{
+    handle::LoopChannels,
+    net::own_instance,
+    retry_join::{ProviderPoller, SeedUpdate},
+    snapshot::{AgentStartupInfo, Discovery, ProviderReport},
+};
+
+pub(crate) struct ProviderReports {
+    about: Arc<AgentStartupInfo>,
+    channels: Arc<LoopChannels>,
+    current: Arc<Discovery>,
+    location: Location,
+}
+
+impl ProviderReports {
+    pub(crate) fn new(
+        pollers: &[ProviderPoller],
+        about: Arc<AgentStartupInfo>,
+        channels: Arc<LoopChannels>,
+    ) -> Self {
+        let seeds = pollers.iter().map(ProviderPoller::seeds).collect();
+        channels.seeds.send_replace(seeds);
+
+        // Each run counts its indexes from another base, so that a long poll from before a restart returns at once.
+        let current = Arc::new(Discovery {
+            index: about.index_base() + 1,
+            providers: pollers.iter().map(ProviderPoller::report).collect(),
+        });
+        Self {
+            about,
+            channels,
+            current,
+            location: Location::default(),
+        }
+    }
+
+    pub(crate) fn current(&self) -> &Arc<Discovery> {
+        &self.current
+    }
+
+    /// Stores a provider's status. Returns true if it has been polled since its previous status.
+    pub(crate) fn update(&mut self, update: SeedUpdate) -> bool {
+        let SeedUpdate {
+            position,
+            report,
+            seeds,
+        } = update;
+        let discovery = Arc::make_mut(&mut self.current);
+        let Some(known) = discovery.providers.get_mut(position) else {
+            return false;
+        };
+        // Ignore a late report from a provider that a reload has just replaced.
+        if known.spec != report.spec {
+            return false;
+        }
+
+        let has_polled = known.polls != report.polls;
+        *known = report;
+        discovery.index += 1;
+        self.channels
+            .seeds
+            .send_modify(|providers| providers[position] = seeds);
+        has_polled
+    }
+
+    /// Replaces the list of providers. One that stays keeps its seeds, and the traits of a new one come with its first poll.
+    pub(crate) fn replace(&mut self, reports: Vec<ProviderReport>) {
+        let known = self.channels.seeds.borrow().clone();
+        let providers = reports.iter().map(|report| {
+            if let Some(kept) = known.iter().find(|seeds| seeds.spec() == report.spec) {
+                return kept.clone();
+            }
+            let traits = ProviderTraits::default();
+            ProviderSeeds::new(report.provider, report.spec.clone(), traits).into()
+        });
+        self.channels.seeds.send_replace(providers.collect());
+
+        self.current = Arc::new(Discovery {
+            index: self.current.index + 1,
+            providers: reports,
+        });
+    }
+
+    /// Gossips the zone and the region that the providers report for this host, and keeps them for the next start.
+    pub(crate) fn announce_location(&mut self, machine: &mut Machine, now: Instant) {
+        if let Some((provider, zone)) = self.own_zone() {
+            machine.note_zone(&zone, now);
+            self.location.record(provider, &zone);
+        }
+
+        let providers = self.channels.seeds.borrow();
+        let is_waiting = providers
+            .iter()
+            .any(|seeds| !seeds.has_answered() || seeds.has_outage());
+        let tags = &self.channels.cloud_tags;
+        tags.send_if_modified(|tags| self.location.write(tags, is_waiting));
+        machine.set_cloud_tags(&tags.borrow(), now);
+    }
+
+    /// Returns the zone that a provider reports for this host, and that provider's name.
+    fn own_zone(&self) -> Option<(&'static str, String)> {
+        self.current.providers.iter().find_map(|report| {
+            let instance = own_instance::find(&report.instances, self.about.advertised)?;
+            Some((report.provider, instance.zone.clone()?))
+        })
+    }
+}
