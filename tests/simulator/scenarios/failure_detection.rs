@@ -531,7 +531,7 @@ fn uniform_loss_rarely_marks_members_degraded() {
     ] {
         let mut samples = 0_u32;
         let mut degraded_samples = 0_u32;
-        for seed in 0..4 {
+        for seed in 0..12 {
             let (mut world, nodes) = settled_cluster(seed, count);
             world.network.loss = loss;
 
