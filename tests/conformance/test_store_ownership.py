@@ -27,7 +27,7 @@ def test_stopped_cluster_is_replaced_only_by_name_and_can_be_reinstated(cluster)
     cluster.kind.write(cluster.leader(), 1)
     back_up(cluster)
     cluster.kind.write(hosts[0], 2)
-    original = record(hosts[0])["cluster_id"]
+    original = eventually(lambda: record(hosts[0]))["cluster_id"]
     for host in hosts:
         host.kill()
     objects = set(cluster.dir.glob("store/**/*"))
