@@ -270,7 +270,7 @@ impl Config {
     /// Returns the text that `--check` prints.
     #[deprecated(note = "use `cli::commands::check::plan`")]
     pub fn plan(&self, advertised: &Result<Advertised, AdvertiseError>) -> String {
-        crate::cli::commands::check::plan(self, advertised)
+        crate::config_summary::plan(self, advertised)
     }
 }
 

@@ -4,6 +4,8 @@
 mod address;
 mod apply_reload;
 mod auto_tls;
+#[cfg(feature = "tls")]
+pub(crate) mod endpoint_cas;
 mod enums;
 mod error;
 pub(crate) mod event_hook;

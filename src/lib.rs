@@ -81,6 +81,8 @@ pub mod servers;
 
 // The command line.
 pub mod cli;
+#[doc(hidden)]
+pub mod config_summary;
 pub mod preflight;
 
 // The host's sockets, processes and files.

@@ -45,9 +45,11 @@ pub fn check_files(config: &Config) -> FileProblems {
     };
 
     #[cfg(feature = "tls")]
-    problems.errors.extend(servers::check_endpoint_cas(
-        &config.flags.member.endpoint_checks,
-    ));
+    problems
+        .errors
+        .extend(crate::config::endpoint_cas::check_endpoint_cas(
+            &config.flags.member.endpoint_checks,
+        ));
 
     // The store is tried only if its keys are usable.
     let backup =

@@ -32,14 +32,14 @@ mod status;
 mod subprocess;
 mod zookeeper;
 
+#[cfg(feature = "tls")]
+pub(crate) use self::client::tls::connector::check_ca;
 #[cfg(feature = "dns")]
 pub(crate) use self::endpoint_role::{is_in_server_set, is_server_endpoint};
 #[cfg(all(feature = "tls", feature = "backup"))]
 pub(crate) use self::etcd::{
     data::unused_data::is_unused as is_unused_etcd, settings::plain_settings::PlainSettings,
 };
-#[cfg(feature = "tls")]
-pub(crate) use self::preflight::check_endpoint_cas;
 pub(crate) use self::{
     client::{certificate_probe::presented_chain, tls::connect_for_check},
     endpoint_role::{EndpointRole, server_addresses},

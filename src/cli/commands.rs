@@ -1,7 +1,6 @@
 //! Defines the command line and runs its subcommands. Those of the sidecar have their modules here.
 
 pub mod bootstrap;
-pub mod check;
 pub(crate) mod clone;
 pub mod completions_and_man;
 pub mod config_and_tags;
@@ -46,6 +45,8 @@ use crate::{
     os::environment_file::{self, EnvironmentFile},
 };
 
+#[doc(inline)]
+pub use crate::config_summary as check;
 pub use crate::operator::{launch::exec, repair::command as voters};
 
 /// Discovery and bootstrap sidecar for clustered servers that also repairs the cluster.

@@ -5,8 +5,6 @@ use std::path::Path;
 #[cfg(feature = "tls")]
 use super::client::tls::connector;
 use super::{admin_credential, client::tls::TlsFiles, error::Fault, server_flag::ServerFlag};
-#[cfg(feature = "tls")]
-use crate::services::check_definition::EndpointCheck;
 
 /// Opens and parses each configured file. Returns one message for each unusable file, beginning with its flag.
 pub(crate) fn check_files(server: Option<&ServerFlag>, files: &TlsFiles) -> Vec<String> {
@@ -36,24 +34,6 @@ pub(crate) fn check_files(server: Option<&ServerFlag>, files: &TlsFiles) -> Vec<
             if let Some(key) = &files.key {
                 record("--server-key-file", connector::check_key(key, cert));
             }
-        }
-    }
-    problems
-}
-
-/// Returns one message for each unusable `ca_file` of an HTTPS check.
-#[cfg(feature = "tls")]
-pub(crate) fn check_endpoint_cas(checks: &[EndpointCheck]) -> Vec<String> {
-    let mut problems = Vec::new();
-    for check in checks {
-        if let Some(http) = &check.http
-            && let Some(ca) = &http.ca_file
-            && let Err(problem) = connector::check_ca(ca)
-        {
-            problems.push(format!(
-                "--endpoint-check {}: ca_file {problem}",
-                check.endpoint
-            ));
         }
     }
     problems

@@ -227,7 +227,7 @@ fn check_new_ca_files(current: &Config, next: &Config) -> Result<(), String> {
     let mut new_checks = next.flags.member.endpoint_checks.clone();
     new_checks.retain(|check| !current.flags.member.endpoint_checks.contains(check));
 
-    let problems = crate::servers::check_endpoint_cas(&new_checks);
+    let problems = crate::config::endpoint_cas::check_endpoint_cas(&new_checks);
     if problems.is_empty() {
         Ok(())
     } else {
