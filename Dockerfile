@@ -8,19 +8,23 @@ ARG BUILD="cargo build --release --locked --config deploy/build/static.toml --ta
 
 # Compile the dependencies behind empty crates. Docker reuses this layer until one of these files changes.
 COPY Cargo.toml Cargo.lock ./
+COPY src/backup/Cargo.toml src/backup/
 COPY src/core/Cargo.toml src/core/
+COPY src/node/Cargo.toml src/node/
+COPY src/os/Cargo.toml src/os/
 COPY src/rules/Cargo.toml src/rules/
+COPY src/servers/Cargo.toml src/servers/
 COPY providers/Cargo.toml providers/
-COPY src/build src/build
+COPY src/program/build src/program/build
 COPY deploy/build deploy/build
 RUN mkdir providers/src \
-    && touch src/lib.rs src/core/lib.rs src/rules/lib.rs providers/src/lib.rs \
-    && echo 'fn main() {}' >src/main.rs \
+    && for crate in src/* providers/src; do touch "$crate/lib.rs"; done \
+    && echo 'fn main() {}' >src/program/main.rs \
     && $BUILD
 
 # Cargo compares modification times, and would take the sources for older than the empty crates.
 COPY . .
-RUN touch src/lib.rs src/main.rs src/core/lib.rs src/rules/lib.rs providers/src/lib.rs \
+RUN touch src/*/lib.rs src/program/main.rs providers/src/lib.rs \
     && $BUILD \
     && install -D target/*/release/chronik-agent /image/root/chronik-agent \
     && install -D -m 644 /etc/ssl/certs/ca-certificates.crt /image/root/etc/ssl/certs/ca-certificates.crt \

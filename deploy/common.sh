@@ -93,7 +93,7 @@ is_static() {
     [[ $(LC_ALL=C readelf --program-headers "$1") != *INTERP* ]]
 }
 
-# require_builtin_lookups FILE: exits if FILE contains glibc's loader of NSS modules, but not src/build/builtin_lookups.c.
+# require_builtin_lookups FILE: exits if FILE contains glibc's loader of NSS modules, but not src/program/build/builtin_lookups.c.
 require_builtin_lookups() {
     if grep -qF 'libnss_%s.so' "$1" && ! grep -qF 'cannot disable NSS modules' "$1"; then
         die "$1 would load the host's NSS modules, and crash on other distributions; build it with deploy/release" 64

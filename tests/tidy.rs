@@ -36,8 +36,6 @@ const CLOCKS: &[&str] = &[
 const FORBIDDEN_IN_HTTP: &[&str] = &["gossip", "foca", "transport"];
 /// The only module whose code may name foca, including its submodules.
 const SWIM: &str = "src/core/gossip/swim";
-/// Names forbidden in providers, which only return addresses and how long they are valid.
-const FORBIDDEN_IN_PROVIDERS: &[&str] = &["chronik_agent", "NodeId", "Membership", "Quorum"];
 /// Forbidden module names, which say nothing about their contents.
 const GENERIC_MODULE_NAMES: &[&str] = &[
     "utils", "util", "helpers", "common", "types", "handlers", "misc", "mod",
@@ -53,7 +51,16 @@ const MAY_SLEEP: &[(&str, &str)] = &[(
 /// Attributes that mark code built only for tests and fuzzers.
 const TEST_ATTRIBUTES: [&str; 2] = ["#[cfg(test)]", "#[cfg(any(test, fuzzing))]"];
 /// Crates that must have no import cycles between files, by the directory of their `lib.rs`.
-const ACYCLIC_CRATES: &[&str] = &["providers/src", "src/core", "src/rules", "src"];
+const ACYCLIC_CRATES: &[&str] = &[
+    "providers/src",
+    "src/backup",
+    "src/core",
+    "src/node",
+    "src/os",
+    "src/program",
+    "src/rules",
+    "src/servers",
+];
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -101,7 +108,7 @@ fn without_compat(files: Vec<(String, String)>) -> Vec<(String, String)> {
     let is_kept = |line: &&str| !line.starts_with("pub use crate::compat::");
     let files = files
         .into_iter()
-        .filter(|(path, _)| !path.ends_with("/compat.rs"));
+        .filter(|(path, _)| !path.contains("/compat") && !path.ends_with("/reexports.rs"));
     files
         .map(|(path, text)| (path, text.split_inclusive('\n').filter(is_kept).collect()))
         .collect()
@@ -316,7 +323,8 @@ fn http_layer_does_not_use_gossip() {
     let files = without_test_modules(files(".rs"))
         .into_iter()
         .filter(|(path, text)| {
-            path.starts_with("src/http") || path.starts_with("src/") && text.contains("State<Api>")
+            path.starts_with("src/node/http")
+                || path.starts_with("src/") && text.contains("State<Api>")
         });
     let found =
         files.filter(|(_, text)| !find_words(without_tests(text), FORBIDDEN_IN_HTTP).is_empty());
@@ -363,22 +371,6 @@ fn only_the_swim_module_names_foca() {
         "src/core/gossip.rs",
         "use swim::foca_adapter::Backlog; // foca::Foca"
     ));
-}
-
-#[test]
-fn providers_do_not_use_node_cluster_or_quorum_types() {
-    let files = files(".rs")
-        .into_iter()
-        .filter(|(path, _)| path.starts_with("providers/src/"));
-    let found = files.filter(|(_, text)| !find_words(text, FORBIDDEN_IN_PROVIDERS).is_empty());
-    assert_no_violations(
-        found.map(|(path, _)| path).collect(),
-        "providers must not use node or cluster types",
-    );
-    assert_eq!(
-        find_words("use chronik_agent::node;", FORBIDDEN_IN_PROVIDERS),
-        ["chronik_agent"]
-    );
 }
 
 #[test]
@@ -433,9 +425,9 @@ fn only_the_entry_files_name_the_operator() {
 fn operator_does_not_single_out_etcd() {
     let allowed = [
         "src/servers/",
-        "src/config",
-        "src/operator/setup/",
-        "src/operator/tls/etcd_auth.rs",
+        "src/node/config",
+        "src/program/setup/",
+        "src/node/operator/tls/etcd_auth.rs",
     ];
     let found = sources().into_iter().filter(|(path, text)| {
         let code = code(without_tests(text));

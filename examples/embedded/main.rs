@@ -2,7 +2,7 @@
 //! its own embedded agent, state directory and Raft node listening on a TCP port.
 //!
 //! ```sh
-//! cargo run --no-default-features --example embedded
+//! cargo run -p chronik-node --example embedded
 //! ```
 //!
 //! `Server::start`, `Candidate::start_raft` and the `membership` module show what your own server has to do. The `store`
@@ -27,17 +27,11 @@ use std::{
     time::Duration,
 };
 
-use chronik_agent::{
-    agent::{Agent, AgentError},
+use chronik_node::{
+    Agent, AgentError, Config, ConfigBuilder, ConfigError, EndpointFlag, Handle, HandleError, Host,
+    HttpAddr, Key, Profile, ReplaceFailed, Snapshot, StatusRefused, Stopped,
     bootstrap::{Decision, Founder, Group, ServerReport},
-    config::{
-        Config, ConfigBuilder, ConfigError, EndpointFlag, Host, HttpAddr, Profile, ReplaceFailed,
-    },
-    handle::{Handle, HandleError, Stopped},
     node::{EndpointName, InvalidName},
-    servers::StatusRefused,
-    snapshot::Snapshot,
-    wire::Key,
 };
 use openraft::{
     BasicNode, Raft,

@@ -1,9 +1,8 @@
 //! Connects a Raft node to its agent: reports its status, and carries out the agent's steps.
 
-use chronik_agent::{
+use chronik_node::{
+    Handle, HandleError, ReportedMember, ServerStatus, ServerStep, StatusRefused, StepAction,
     bootstrap::ClusterId,
-    handle::{Handle, HandleError},
-    servers::{ReportedMember, ServerStatus, ServerStep, StatusRefused, StepAction},
 };
 use openraft::{BasicNode, ChangeMembers, Raft};
 use tokio::sync::watch;

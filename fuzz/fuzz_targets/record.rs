@@ -1,4 +1,4 @@
-//! See `chronik_agent::fuzzing::record`.
+//! See `chronik_node::fuzzing::record`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| chronik_agent::fuzzing::record(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| chronik_node::fuzzing::record(data));

@@ -9,7 +9,7 @@ use std::{
 
 use tokio::sync::oneshot;
 
-use crate::os::clock::now;
+use crate::clock::now;
 
 /// Pause after an accept error, because an immediate retry would fail too.
 const ACCEPT_ERROR_DELAY: Duration = Duration::from_millis(100);
@@ -18,12 +18,12 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The connections that may be evicted to make room for new ones, oldest first.
 #[derive(Debug, Default)]
-pub(crate) struct EvictionQueue(VecDeque<oneshot::Sender<()>>);
+pub struct EvictionQueue(VecDeque<oneshot::Sender<()>>);
 
 impl EvictionQueue {
     /// Registers a connection and returns the receiver for its eviction signal. Dropping the receiver exempts it from
     /// eviction.
-    pub(crate) fn register(&mut self) -> oneshot::Receiver<()> {
+    pub fn register(&mut self) -> oneshot::Receiver<()> {
         self.drop_exempt();
 
         let (sender, evicted) = oneshot::channel();
@@ -32,7 +32,7 @@ impl EvictionQueue {
     }
 
     /// Returns the number of connections that can still be evicted.
-    pub(crate) fn count(&mut self) -> usize {
+    pub fn count(&mut self) -> usize {
         self.drop_exempt();
         self.0.len()
     }
@@ -44,7 +44,7 @@ impl EvictionQueue {
     }
 
     /// Evicts the oldest connection that is still registered.
-    pub(crate) fn evict_oldest(&mut self) {
+    pub fn evict_oldest(&mut self) {
         while let Some(oldest) = self.0.pop_front() {
             let is_evicted = oldest.send(()).is_ok();
             if is_evicted {
@@ -56,7 +56,7 @@ impl EvictionQueue {
 
 /// The state for rate-limited logging of one accept loop's errors.
 #[derive(Debug, Default)]
-pub(crate) struct AcceptFailures {
+pub struct AcceptFailures {
     /// Time of the last log message.
     last_logged: Option<Instant>,
     /// Number of errors since the last log message.
@@ -65,7 +65,7 @@ pub(crate) struct AcceptFailures {
 
 impl AcceptFailures {
     /// Records an accept error and pauses. `what` names the kind of connection in the log.
-    pub(crate) async fn pause(&mut self, what: &'static str, error: &io::Error) {
+    pub async fn pause(&mut self, what: &'static str, error: &io::Error) {
         if let Some(untold) = self.record(now()) {
             tracing::warn!(
                 what, %error, untold,

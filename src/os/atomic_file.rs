@@ -16,7 +16,7 @@ use rustix::fs::OFlags;
 ///
 /// # Errors
 /// Returns the I/O error of the first step that fails.
-pub(crate) fn replace(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
+pub fn replace(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     // The file may not exist yet.
     let old = fs::symlink_metadata(path).ok();
     let owners = old.map(|old| (old.uid(), old.gid()));
@@ -24,7 +24,7 @@ pub(crate) fn replace(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
 }
 
 /// Durably creates a file that must not exist yet. It is removed again if the write fails.
-pub(crate) fn create_new(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
+pub fn create_new(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     let mut file = OpenOptions::new()
         .write(true)
         .create_new(true)
@@ -42,19 +42,19 @@ pub(crate) fn create_new(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()>
 }
 
 /// Creates or overwrites a file in place, without a sync.
-pub(crate) fn overwrite(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
+pub fn overwrite(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     let files = RealFileOps { mode, owners: None };
     files.write(&mut files.create(path)?, bytes)
 }
 
 /// Syncs a directory, so that its entries survive a power failure.
-pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
+pub fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
 /// Returns the temporary file name used to replace `path`. The name is deliberately unusual, so that it never
 /// overwrites an operator's own file such as `keys.new` or `keys~`.
-pub(crate) fn temporary_path(path: &Path) -> PathBuf {
+pub fn temporary_path(path: &Path) -> PathBuf {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     path.with_file_name(format!(".{}.chronik-agent", name.trim_start_matches('.')))
 }

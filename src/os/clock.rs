@@ -6,7 +6,7 @@ use std::time::{Instant, SystemTime};
     clippy::disallowed_methods,
     reason = "the shell reads the clock, and passes the time to the core"
 )]
-pub(crate) fn now() -> Instant {
+pub fn now() -> Instant {
     Instant::now()
 }
 
@@ -14,6 +14,6 @@ pub(crate) fn now() -> Instant {
     clippy::disallowed_methods,
     reason = "the shell reads the clock, and passes the time to the core"
 )]
-pub(crate) fn wall_time() -> SystemTime {
+pub fn wall_time() -> SystemTime {
     SystemTime::now()
 }

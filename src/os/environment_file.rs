@@ -12,7 +12,8 @@ use std::{
 
 use chronik_providers::text;
 
-pub(crate) use self::syntax::EnvironmentFile;
+#[doc(hidden)]
+pub use self::syntax::EnvironmentFile;
 
 pub(crate) const SYSTEM_FILE: &str = "/etc/chronik-agent/env";
 /// Linux limits one variable to 128 KiB, and by default all of them to 2 MiB.
@@ -38,7 +39,7 @@ impl EnvironmentFile {
     }
 
     /// Reads [`SYSTEM_FILE`]. A file that is missing, or that this user may not read, counts as empty.
-    pub(crate) fn read_system_file() -> io::Result<Self> {
+    pub fn read_system_file() -> io::Result<Self> {
         let path = Path::new(SYSTEM_FILE);
         let bytes = fs::metadata(path)
             .and_then(|metadata| text::require_regular(&metadata))
@@ -72,7 +73,7 @@ impl EnvironmentFile {
 
 /// Passes the warnings about [`SYSTEM_FILE`] to `warn`, and runs this process again with the variables that it lacks,
 /// because setting them in place is unsafe. Returns if there is nothing to do.
-pub(crate) fn restart_with_system_file(warn: impl Fn(&str)) -> io::Result<()> {
+pub fn restart_with_system_file(warn: impl Fn(&str)) -> io::Result<()> {
     if env::var_os(RESTARTED).is_some() {
         return Ok(());
     }

@@ -13,7 +13,7 @@ use tokio::io::{Interest, unix::AsyncFd};
 const TARGET_LIMIT: u64 = 16_384;
 
 /// Raises the soft limit to [`TARGET_LIMIT`], or to the hard limit if that is lower. Not for use in an embedded agent.
-pub(crate) fn raise() {
+pub fn raise() {
     let mut limit = getrlimit(Resource::Nofile);
     let wanted = limit.maximum.unwrap_or(TARGET_LIMIT).min(TARGET_LIMIT);
     if limit.current.is_some_and(|current| current < wanted) {
@@ -25,7 +25,7 @@ pub(crate) fn raise() {
 }
 
 /// Returns the current soft limit on file descriptors.
-pub(crate) fn soft_limit() -> u64 {
+pub fn soft_limit() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(TARGET_LIMIT)
 }
 
@@ -35,6 +35,6 @@ pub(crate) fn soft_limit() -> u64 {
     reason = "deprecated because a caller may close the descriptor early; \
               here `owner` is kept, and it stays open"
 )]
-pub(crate) fn register_readable<F: AsRawFd + Into<OwnedFd>>(owner: F) -> io::Result<AsyncFd<F>> {
+pub fn register_readable<F: AsRawFd + Into<OwnedFd>>(owner: F) -> io::Result<AsyncFd<F>> {
     AsyncFd::with_interest(owner, Interest::READABLE)
 }

@@ -1,17 +1,17 @@
 //! Adapts to running in a Kubernetes pod, where there is no service manager and hosts are pods.
 
-pub(crate) use chronik_core::node::pod_ordinal;
+pub use chronik_core::node::pod_ordinal;
 use chronik_rules::status::Platform;
 
 use super::systemd;
 
 /// Returns true if this process runs in a pod. The kubelet sets this variable in every container.
-pub(crate) fn is_in_pod() -> bool {
+pub fn is_in_pod() -> bool {
     std::env::var_os("KUBERNETES_SERVICE_HOST").is_some_and(|host| !host.is_empty())
 }
 
 /// Returns the namespace of this pod, if it has a service account.
-pub(crate) fn namespace() -> Option<String> {
+pub fn namespace() -> Option<String> {
     if !is_in_pod() {
         return None;
     }
@@ -21,7 +21,7 @@ pub(crate) fn namespace() -> Option<String> {
 }
 
 /// Returns a text that tells this pod's namespace from those of the same name in other Kubernetes clusters.
-pub(crate) fn namespace_identity() -> Option<String> {
+pub fn namespace_identity() -> Option<String> {
     let namespace = namespace()?;
     let ca_file = "/var/run/secrets/kubernetes.io/serviceaccount/ca.crt";
     let cluster_ca = std::fs::read_to_string(ca_file).ok()?;
@@ -29,14 +29,14 @@ pub(crate) fn namespace_identity() -> Option<String> {
 }
 
 /// Returns the name of this pod's node, which the chart passes through the downward API.
-pub(crate) fn node_name() -> Option<String> {
+pub fn node_name() -> Option<String> {
     std::env::var_os("KUBERNETES_NODE_NAME")?
         .into_string()
         .ok()
         .filter(|name| !name.is_empty())
 }
 
-pub(crate) fn platform() -> Platform {
+pub fn platform() -> Platform {
     if is_in_pod() {
         Platform::Pod
     } else if systemd::is_service() {

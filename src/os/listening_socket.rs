@@ -23,7 +23,7 @@ const REQUEST_LEN: u32 = 72;
 ///
 /// # Errors
 /// Fails if the kernel or a sandbox does not allow the query.
-pub(crate) fn is_listening(addr: SocketAddr) -> io::Result<bool> {
+pub fn is_listening(addr: SocketAddr) -> io::Result<bool> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let socket = rustix::net::socket_with(
         AddressFamily::NETLINK,

@@ -31,7 +31,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 static LINE_COUNTS: [AtomicU64; 5] = [const { AtomicU64::new(0) }; 5];
 
 /// Returns the number of lines that this process has logged at each level.
-pub(crate) fn lines() -> impl Iterator<Item = (Level, u64)> {
+pub fn lines() -> impl Iterator<Item = (Level, u64)> {
     let levels = [
         Level::ERROR,
         Level::WARN,

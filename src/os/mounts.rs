@@ -16,7 +16,7 @@ const MAX_LINKS: u32 = 40;
 
 /// Returns where `dir` is, or would be created. Returns `None` if there is no mount table, or the path cannot be
 /// resolved.
-pub(crate) fn locate(dir: &Path) -> Option<DirLocation> {
+pub fn locate(dir: &Path) -> Option<DirLocation> {
     let table = fs::read("/proc/self/mountinfo").ok()?;
     let dir = resolve(&std::path::absolute(dir).ok()?, MAX_LINKS)?;
     locate_in(
@@ -27,19 +27,19 @@ pub(crate) fn locate(dir: &Path) -> Option<DirLocation> {
 
 /// Returns the absolute path of `dir` without symbolic links. `dir` need not exist, but the result is `None` if a link on
 /// the way leads nowhere.
-pub(crate) fn real_path(dir: &Path) -> Option<PathBuf> {
+pub fn real_path(dir: &Path) -> Option<PathBuf> {
     let dangling_links = 0;
     resolve(&std::path::absolute(dir).ok()?, dangling_links)
 }
 
 /// Returns the space that an unprivileged process can still use in `dir`.
-pub(crate) fn free_bytes(dir: &Path) -> std::io::Result<u64> {
+pub fn free_bytes(dir: &Path) -> std::io::Result<u64> {
     let space = rustix::fs::statvfs(dir)?;
     Ok(space.f_bavail.saturating_mul(space.f_frsize))
 }
 
 /// Returns the fault of the volume that `error` proves, if any.
-pub(crate) fn disk_fault(error: &std::io::Error) -> Option<ObstacleKind> {
+pub fn disk_fault(error: &std::io::Error) -> Option<ObstacleKind> {
     match Errno::from_io_error(error)? {
         Errno::NOSPC | Errno::DQUOT => Some(ObstacleKind::DiskFull),
         Errno::IO | Errno::ROFS | Errno::UCLEAN | Errno::STALE => Some(ObstacleKind::DiskFailing),

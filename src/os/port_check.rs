@@ -9,7 +9,7 @@ use tokio::{net::TcpStream, time::timeout};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns the best answer of one server's addresses. Without any address, it counts as closed.
-pub(crate) async fn check(addresses: impl IntoIterator<Item = &str>) -> Reply {
+pub async fn check(addresses: impl IntoIterator<Item = &str>) -> Reply {
     let answers = join_all(addresses.into_iter().map(connect)).await;
 
     if answers.contains(&Reply::Open) {
@@ -21,7 +21,7 @@ pub(crate) async fn check(addresses: impl IntoIterator<Item = &str>) -> Reply {
     }
 }
 
-pub(crate) async fn connect(address: &str) -> Reply {
+pub async fn connect(address: &str) -> Reply {
     match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
         Ok(Ok(_)) => Reply::Open,
         Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => Reply::Closed,

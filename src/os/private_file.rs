@@ -16,12 +16,11 @@ use zeroize::Zeroizing;
 const FORBIDDEN_MODE_BITS: u32 = 0o027;
 
 /// Suggested fix for Kubernetes secret volumes, which are read-only (so `chmod` fails) and world-readable by default.
-pub(crate) const KUBERNETES_MODE_HINT: &str =
-    "for a Kubernetes secret volume, set `defaultMode: 0400`";
+pub const KUBERNETES_MODE_HINT: &str = "for a Kubernetes secret volume, set `defaultMode: 0400`";
 
 /// The policy on who may own a secret file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum AllowedOwner {
+pub enum AllowedOwner {
     /// The current user or root. Any other owner could replace the secret.
     CurrentUserOrRoot,
     /// Any owner, for a file that both the agent and `exec` read. They may be different users, and only one can own it.
@@ -32,7 +31,7 @@ pub(crate) enum AllowedOwner {
 
 /// The reason why a secret file was rejected.
 #[derive(Debug)]
-pub(crate) enum PrivateFileError {
+pub enum PrivateFileError {
     /// The file cannot be read, or is not a regular file.
     Io(io::Error),
     /// Other users can read or modify the file.
@@ -51,19 +50,19 @@ pub(crate) enum PrivateFileError {
 
 /// Returns the variable's name if `path` is `env:NAME`. An existing file of that name stays a file, as in earlier
 /// versions.
-pub(crate) fn variable(path: &Path) -> Option<&str> {
+pub fn variable(path: &Path) -> Option<&str> {
     let name = path.to_str()?.strip_prefix("env:")?;
     let is_existing_file = path.symlink_metadata().is_ok();
     if is_existing_file { None } else { Some(name) }
 }
 
 /// Returns true for a character of a variable's name. Kubernetes allows `-` and `.` too.
-pub(crate) fn is_name_char(char: char) -> bool {
+pub fn is_name_char(char: char) -> bool {
     char.is_ascii_alphanumeric() || "_-.".contains(char)
 }
 
 /// Returns the variable's value, or `None` if `path` names a file.
-pub(crate) fn read_variable(path: &Path) -> Option<io::Result<Zeroizing<Vec<u8>>>> {
+pub fn read_variable(path: &Path) -> Option<io::Result<Zeroizing<Vec<u8>>>> {
     let name = variable(path)?;
     Some(secret_in_variable(name).map_err(|problem| io::Error::new(ErrorKind::NotFound, problem)))
 }
@@ -85,7 +84,7 @@ fn secret_in_variable(name: &str) -> Result<Zeroizing<Vec<u8>>, &'static str> {
 }
 
 /// Fails if `path` names a variable, for a command that is about to write to it.
-pub(crate) fn require_file(path: &Path) -> Result<(), String> {
+pub fn require_file(path: &Path) -> Result<(), String> {
     let Some(name) = variable(path) else {
         return Ok(());
     };
@@ -96,7 +95,7 @@ pub(crate) fn require_file(path: &Path) -> Result<(), String> {
 }
 
 /// Reads PEM from a variable, or from a file of any mode.
-pub(crate) fn read_pem(path: &Path) -> io::Result<String> {
+pub fn read_pem(path: &Path) -> io::Result<String> {
     match read_variable(path) {
         Some(value) => text::decode_pem(&value?),
         None => text::read_pem(path),
@@ -104,10 +103,7 @@ pub(crate) fn read_pem(path: &Path) -> io::Result<String> {
 }
 
 /// Reads the variable, or the file if it is private. Pass the bytes to [`text::decode`].
-pub(crate) fn read(
-    path: &Path,
-    owner: AllowedOwner,
-) -> Result<Zeroizing<Vec<u8>>, PrivateFileError> {
+pub fn read(path: &Path, owner: AllowedOwner) -> Result<Zeroizing<Vec<u8>>, PrivateFileError> {
     if let Some(value) = read_variable(path) {
         return value.map_err(PrivateFileError::Io);
     }
@@ -117,7 +113,7 @@ pub(crate) fn read(
 }
 
 /// Reads a secret of about `length` bytes into a preallocated buffer, because growing it would leave copies in memory.
-pub(crate) fn read_from(source: impl Read, length: usize) -> io::Result<Zeroizing<Vec<u8>>> {
+pub fn read_from(source: impl Read, length: usize) -> io::Result<Zeroizing<Vec<u8>>> {
     let mut bytes = Zeroizing::new(Vec::with_capacity(length.min(SECRET_LIMIT) + 1));
     text::read_into(source, SECRET_LIMIT, &mut bytes)?;
     Ok(bytes)

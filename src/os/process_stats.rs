@@ -6,18 +6,18 @@ use rustix::param::{clock_ticks_per_second, page_size};
 
 /// The resource usage of a process.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
-pub(crate) struct ProcessStats {
+pub struct ProcessStats {
     /// CPU time in user and kernel mode.
-    pub(crate) cpu_time: Duration,
+    pub cpu_time: Duration,
     /// Resident memory in bytes.
-    pub(crate) resident_bytes: u64,
+    pub resident_bytes: u64,
     /// Open file descriptors.
-    pub(crate) open_fds: u64,
+    pub open_fds: u64,
 }
 
 impl ProcessStats {
     /// Returns this process's current resource usage, or `None` if `/proc` is unavailable.
-    pub(crate) fn current() -> Option<Self> {
+    pub fn current() -> Option<Self> {
         let stat = fs::read_to_string("/proc/self/stat").ok()?;
         let descriptors = fs::read_dir("/proc/self/fd").ok()?.count();
         // Exclude the descriptor that is used to list the directory.

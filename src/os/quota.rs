@@ -12,9 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::os::clock::now;
-
-pub use crate::compat::os_quota::*;
+use crate::clock::now;
 
 /// Number of hash buckets in which a quota tracks usage by source IP address. The hash is keyed, so an attacker cannot
 /// force two sources to share one.
@@ -50,7 +48,7 @@ pub struct QuotaUsage {
 
 /// The limit that caused a reservation to be rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum QuotaRejection {
+pub enum QuotaRejection {
     /// The per-source limit would be exceeded.
     Source,
     /// The total limit would be exceeded.
@@ -59,7 +57,8 @@ pub(crate) enum QuotaRejection {
 
 impl Quota {
     /// Creates a quota with a total of `limit`, of which one source may use at most `share`.
-    pub(crate) fn new(name: &'static str, limit: usize, share: usize) -> Arc<Self> {
+    #[doc(hidden)]
+    pub fn new(name: &'static str, limit: usize, share: usize) -> Arc<Self> {
         let buckets = (0..BUCKETS).map(|_| AtomicUsize::new(0)).collect();
         Arc::new(Self {
             name,
@@ -74,7 +73,8 @@ impl Quota {
     }
 
     /// Reserves `amount` for a source. A rejection is counted, and logged at a limited rate.
-    pub(crate) fn reserve(
+    #[doc(hidden)]
+    pub fn reserve(
         self: &Arc<Self>,
         from: IpAddr,
         amount: usize,
@@ -116,7 +116,8 @@ impl Quota {
     }
 
     /// Returns the quota's current usage.
-    pub(crate) fn usage(&self) -> QuotaUsage {
+    #[doc(hidden)]
+    pub fn usage(&self) -> QuotaUsage {
         let used = self.used.load(Ordering::Relaxed);
         QuotaUsage {
             name: self.name,
@@ -129,7 +130,7 @@ impl Quota {
 
 /// A thread-safe rate limiter that allows one log message per minute.
 #[derive(Debug)]
-pub(crate) struct LogThrottle {
+pub struct LogThrottle {
     created: Instant,
     /// Time of the last message in milliseconds since `created`, plus one so that 0 means never.
     last_logged_ms: AtomicU64,
@@ -146,7 +147,7 @@ impl Default for LogThrottle {
 
 impl LogThrottle {
     /// Returns true if the caller may log now, and if so starts the next interval.
-    pub(crate) fn is_due(&self) -> bool {
+    pub fn is_due(&self) -> bool {
         let now_ms = u64::try_from(self.created.elapsed().as_millis())
             .unwrap_or(u64::MAX)
             .saturating_add(1);
@@ -166,7 +167,7 @@ impl LogThrottle {
 
 /// Returns the key by which a source is rate-limited: its IPv4 address, or its IPv6 /64 prefix, because one host often
 /// has a whole /64.
-pub(crate) fn source_key(from: IpAddr) -> IpAddr {
+pub fn source_key(from: IpAddr) -> IpAddr {
     match from.to_canonical() {
         IpAddr::V6(ip) => IpAddr::V6((ip.to_bits() & !u128::from(u64::MAX)).into()),
         ip @ IpAddr::V4(_) => ip,
@@ -183,7 +184,8 @@ pub struct QuotaReservation {
 
 impl QuotaReservation {
     /// Increases the reservation by `more`, unless that would exceed a limit.
-    pub(crate) fn grow(&mut self, from: IpAddr, more: usize) -> Result<(), QuotaRejection> {
+    #[doc(hidden)]
+    pub fn grow(&mut self, from: IpAddr, more: usize) -> Result<(), QuotaRejection> {
         let quota = &*self.quota;
         let bucket = &quota.buckets[self.bucket];
 

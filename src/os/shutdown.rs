@@ -7,12 +7,12 @@ use tokio::process::Command;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns true after a command such as `shutdown -r +5`.
-pub(crate) fn is_scheduled() -> bool {
+pub fn is_scheduled() -> bool {
     Path::new("/run/systemd/shutdown/scheduled").exists()
 }
 
 /// Returns true if a shutdown is scheduled, is delayed by an inhibitor, or has begun.
-pub(crate) async fn is_pending() -> bool {
+pub async fn is_pending() -> bool {
     let has_systemd = Path::new("/run/systemd/system").exists();
     if !has_systemd {
         return false;

@@ -58,11 +58,11 @@ impl Signals {
 
 /// A SIGHUP listener for a task that reloads something.
 #[derive(Debug)]
-pub(crate) struct SighupListener(Option<Signal>);
+pub struct SighupListener(Option<Signal>);
 
 impl SighupListener {
     /// Starts listening for SIGHUP. On failure, logs a warning that includes `fallback`, the remaining way to reload.
-    pub(crate) fn catch(fallback: &str) -> Self {
+    pub fn catch(fallback: &str) -> Self {
         let caught = signal(SignalKind::hangup());
         Self(
             caught
@@ -72,7 +72,7 @@ impl SighupListener {
     }
 
     /// Completes at the next SIGHUP.
-    pub(crate) async fn next(&mut self) {
+    pub async fn next(&mut self) {
         match &mut self.0 {
             Some(hangups) => _ = hangups.recv().await,
             None => std::future::pending().await,
@@ -82,7 +82,6 @@ impl SighupListener {
 
 /// Completes on SIGINT or SIGTERM. The handlers are installed on the first poll, so a command that never polls this
 /// future is killed by either signal.
-#[doc(hidden)]
 pub async fn interrupted() {
     let terminate = signal(SignalKind::terminate());
     let interrupt = signal(SignalKind::interrupt());

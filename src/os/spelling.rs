@@ -9,7 +9,7 @@ use std::{
 use chronik_providers::{Address, Host, expand_path, parse_port, text::unquoted};
 
 /// Removes surrounding whitespace and quotes, a trailing slash, and a scheme that promises no encryption.
-pub(crate) fn authority(text: &str) -> &str {
+pub fn authority(text: &str) -> &str {
     let mut text = unquoted(text.trim());
     if let Some((scheme, rest)) = text.split_once("://")
         && ["http", "tcp", "udp"]
@@ -22,7 +22,7 @@ pub(crate) fn authority(text: &str) -> &str {
 }
 
 /// Parses `ADDR[:PORT]`. The only name is `localhost`, because another may later resolve differently. The port may be 0.
-pub(crate) fn ip_and_port(text: &str) -> Option<(IpAddr, Option<u16>)> {
+pub fn ip_and_port(text: &str) -> Option<(IpAddr, Option<u16>)> {
     // `authority` strips quotes, a trailing slash and an unencrypted scheme such as `http://`.
     let mut text = authority(text).to_ascii_lowercase();
     if text == "localhost" || text.starts_with("localhost:") {
@@ -46,7 +46,7 @@ pub(crate) fn ip_and_port(text: &str) -> Option<(IpAddr, Option<u16>)> {
 
 /// Parses the address of a listener. `:PORT` and `*:PORT` mean every IPv4 interface. `default` completes an
 /// address or a port that stands alone.
-pub(crate) fn listener(text: &str, default: SocketAddr) -> Option<SocketAddr> {
+pub fn listener(text: &str, default: SocketAddr) -> Option<SocketAddr> {
     // `authority` strips quotes, a trailing slash and an unencrypted scheme such as `http://`.
     let bare = authority(text);
 
@@ -70,7 +70,7 @@ pub(crate) fn listener(text: &str, default: SocketAddr) -> Option<SocketAddr> {
 }
 
 /// Expands a path and makes it absolute, for a process with another working directory.
-pub(crate) fn absolute_path(text: &str) -> Result<PathBuf, String> {
+pub fn absolute_path(text: &str) -> Result<PathBuf, String> {
     match expand_path(text)? {
         path if path.is_absolute() => Ok(path),
         path => path::absolute(path).map_err(|error| format!("is not a usable path: {error}")),
@@ -78,7 +78,7 @@ pub(crate) fn absolute_path(text: &str) -> Result<PathBuf, String> {
 }
 
 /// Tells a path from a mistyped URL, a remote location or a keyword, in a setting that takes more than paths.
-pub(crate) fn is_path(text: &str) -> bool {
+pub fn is_path(text: &str) -> bool {
     let text = unquoted(text.trim());
     if text.starts_with('/') {
         return true;

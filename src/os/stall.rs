@@ -6,7 +6,7 @@ use std::time::Duration;
 const CHECKS: u32 = 10;
 
 /// Awaits `work`. Returns `None` once `progress` has returned the same value for `limit`.
-pub(crate) async fn unless_stalled<T, P: PartialEq>(
+pub async fn unless_stalled<T, P: PartialEq>(
     limit: Duration,
     mut progress: impl FnMut() -> P,
     work: impl Future<Output = T>,

@@ -22,7 +22,7 @@ pub fn ask_for_time(status: &str, time: Duration) {
 }
 
 /// Extends the timeout of a start or a stop that is making progress. Leaves a watchdog alone, which systemd would extend too.
-pub(crate) fn extend_timeout(time: Duration) {
+pub fn extend_timeout(time: Duration) {
     if sd_notify::watchdog_enabled().is_none() {
         let time = u32::try_from(time.as_micros()).unwrap_or(u32::MAX);
         sd_notify::notify(&[NotifyState::ExtendTimeoutUsec(time)]).ok();
@@ -38,7 +38,7 @@ pub(crate) fn keep_alive() {
 
 /// Returns true if this process is a service whose `StateDirectory=` is `dir`. Other variables of systemd, such as
 /// `INVOCATION_ID`, also reach the commands in a desktop's terminal.
-pub(crate) fn manages_state_dir(dir: &Path) -> bool {
+pub fn manages_state_dir(dir: &Path) -> bool {
     std::env::var_os("STATE_DIRECTORY").is_some_and(|managed| managed == dir)
 }
 

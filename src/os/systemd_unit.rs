@@ -3,16 +3,16 @@
 use std::{path::Path, process::Command};
 
 /// The drop-in with which `eject` takes `exec` out of etcd's unit. While it exists, the agent does not start.
-pub(crate) const EJECTED: &str = "/etc/systemd/system/etcd.service.d/zz-plain.conf";
+pub const EJECTED: &str = "/etc/systemd/system/etcd.service.d/zz-plain.conf";
 /// Exists while `eject` stops the agent, which then tells the other members why it leaves.
-pub(crate) const EJECTING: &str = "/run/chronik-agent.ejecting";
+pub const EJECTING: &str = "/run/chronik-agent.ejecting";
 
 /// The output of `systemctl show`.
-pub(crate) struct UnitProperties(pub(crate) String);
+pub struct UnitProperties(pub(crate) String);
 
 impl UnitProperties {
     /// Returns `None` if systemd does not run or does not have this unit.
-    pub(crate) fn read(unit: &str) -> Option<Self> {
+    pub fn read(unit: &str) -> Option<Self> {
         if !Path::new("/run/systemd/system").is_dir() {
             return None;
         }
@@ -32,7 +32,7 @@ impl UnitProperties {
     }
 
     /// Returns an empty string for a property that is not set.
-    pub(crate) fn get(&self, name: &str) -> &str {
+    pub fn get(&self, name: &str) -> &str {
         self.all()
             .find(|(key, _)| *key == name)
             .map_or("", |(_, value)| value)

@@ -23,7 +23,7 @@ use self::{
     stall::{LastBeat, MAX_MISSED_CHECKS, StallCause, StallCheck, StallDetector},
     threads::ThreadSample,
 };
-use crate::os::{log::Log, systemd};
+use crate::{log::Log, systemd};
 
 /// Interval between checks. The event loop sends a heartbeat at least once a second.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -32,11 +32,11 @@ const FINAL_LOG_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A task's heartbeat counter. Dropping it signals to the watchdog that the task has ended.
 #[derive(Debug, Default)]
-pub(crate) struct WatchdogHeartbeat(Arc<SharedHeartbeat>);
+pub struct WatchdogHeartbeat(Arc<SharedHeartbeat>);
 
 impl WatchdogHeartbeat {
     /// Records one heartbeat. The event loop calls this on each iteration.
-    pub(crate) fn beat(&self) {
+    pub fn beat(&self) {
         self.0
             .thread
             .store(threads::current_id(), Ordering::Relaxed);
@@ -65,7 +65,7 @@ enum WatchdogExit {
 ///
 /// # Errors
 /// Fails if the thread cannot be spawned.
-pub(crate) fn watch(heartbeat: &WatchdogHeartbeat, log: Log) -> io::Result<()> {
+pub fn watch(heartbeat: &WatchdogHeartbeat, log: Log) -> io::Result<()> {
     let heartbeat = Arc::downgrade(&heartbeat.0);
     thread::Builder::new()
         .name("watchdog".to_owned())

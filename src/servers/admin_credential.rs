@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
+use chronik_os::private_file::{self, AllowedOwner, KUBERNETES_MODE_HINT, PrivateFileError};
 use chronik_providers::text;
 
 use super::driver::Fault;
-use crate::os::private_file::{self, AllowedOwner, KUBERNETES_MODE_HINT, PrivateFileError};
 
 /// Maximum length of the server's admin credential, in bytes. Earlier agent versions truncate the credential to this
 /// length, so with a longer one, old and new agents in a cluster would use different passwords.

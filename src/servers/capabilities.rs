@@ -29,7 +29,7 @@ use super::{
 };
 
 /// Reclaims the unused space in the local server's database.
-pub(crate) trait Defrag: Debug + Send + Sync {
+pub trait Defrag: Debug + Send + Sync {
     fn read(&self) -> BoxFuture<'_, Result<Database, ServerRequestError>>;
 
     /// Defragments the running server, which pauses meanwhile.
@@ -46,10 +46,10 @@ pub(crate) trait Defrag: Debug + Send + Sync {
 }
 
 /// A defragmentation that begins when it is awaited. The server must have stopped by then.
-pub(crate) type OfflineDefrag = BoxFuture<'static, Result<(), String>>;
+pub type OfflineDefrag = BoxFuture<'static, Result<(), String>>;
 
 /// Inspects the other members of the local server's cluster, without their agents.
-pub(crate) trait PeerInspection: Debug + Send + Sync {
+pub trait PeerInspection: Debug + Send + Sync {
     /// Returns the cluster id and the members that the server of `voter` reports. The local server need not run.
     /// `server` is its command, whose peer certificate is used if the agent's is not accepted.
     fn members_at<'a>(
@@ -86,7 +86,7 @@ pub(crate) trait PeerInspection: Debug + Send + Sync {
 }
 
 /// A server whose client and peer ports `exec` configures for TLS. It loads a renewed certificate by itself.
-pub(crate) trait ManagedTls: Debug + Send + Sync {
+pub trait ManagedTls: Debug + Send + Sync {
     /// Returns the `HOST:PORT` at which the server with these endpoints accepts its peers.
     fn peer_address<'a>(&self, endpoints: &'a Endpoints) -> Option<&'a str>;
 
@@ -98,25 +98,25 @@ pub(crate) trait ManagedTls: Debug + Send + Sync {
 }
 
 /// A member that is about to start.
-pub(crate) struct StartingMember<'a> {
-    pub(crate) dirs: &'a ServerDataDirs,
-    pub(crate) endpoints: &'a Endpoints,
+pub struct StartingMember<'a> {
+    pub dirs: &'a ServerDataDirs,
+    pub endpoints: &'a Endpoints,
     /// The voters of the existing cluster, if there is one.
-    pub(crate) voters: &'a [Endpoints],
-    pub(crate) files: &'a TlsFiles,
-    pub(crate) allows_plain: bool,
+    pub voters: &'a [Endpoints],
+    pub files: &'a TlsFiles,
+    pub allows_plain: bool,
 }
 
 #[derive(Default)]
-pub(crate) struct PeerSchemes {
+pub struct PeerSchemes {
     /// Set if the member's own port is plain.
-    pub(crate) plain: Option<PlainPeerCause>,
+    pub plain: Option<PlainPeerCause>,
     /// For a joining member, which must repeat the member list exactly: the scheme of each `HOST:PORT`.
-    pub(crate) listed: BTreeMap<String, String>,
+    pub listed: BTreeMap<String, String>,
 }
 
 /// Checks a start against the server's version, its data and the other voters. One instance serves one wait of `exec`.
-pub(crate) trait StartGuard: Debug + Send + Sync {
+pub trait StartGuard: Debug + Send + Sync {
     /// Returns what must be done just before the start, or why the server must wait. It writes nothing.
     fn check<'a>(
         &'a self,
@@ -136,29 +136,29 @@ pub(crate) trait StartGuard: Debug + Send + Sync {
 
 /// A start that the bootstrap decision allows.
 #[derive(Debug)]
-pub(crate) struct ServerStart<'a> {
+pub struct ServerStart<'a> {
     /// The directory whose state `exec` reports.
-    pub(crate) dir: &'a Path,
-    pub(crate) command: &'a [OsString],
+    pub dir: &'a Path,
+    pub command: &'a [OsString],
     /// The generated configuration files, and the values of `--set`.
-    pub(crate) outputs: &'a [PathBuf],
-    pub(crate) set: &'a [(String, String)],
+    pub outputs: &'a [PathBuf],
+    pub set: &'a [(String, String)],
     /// The values of `--env`.
-    pub(crate) env: &'a [(String, String)],
+    pub env: &'a [(String, String)],
     /// The local server's member number.
-    pub(crate) me: u16,
+    pub me: u16,
     /// The voters, by member number.
-    pub(crate) voters: BTreeMap<u16, Endpoints>,
+    pub voters: BTreeMap<u16, Endpoints>,
     /// True if the server has no data, and its cluster has not formed yet.
-    pub(crate) is_first: bool,
+    pub is_first: bool,
     /// True if the server has no data, and joins a cluster that it did not found.
-    pub(crate) is_joining: bool,
+    pub is_joining: bool,
     /// True if the agent runs with `--auto-replace`.
-    pub(crate) has_auto_replace: bool,
+    pub has_auto_replace: bool,
 }
 
 /// Prepares the data directory once the start is certain.
-pub(crate) trait StartStep: Send {
+pub trait StartStep: Send {
     /// Changes the server's command for this start alone.
     fn configure(&self, _command: &mut std::process::Command) {}
 

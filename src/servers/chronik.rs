@@ -34,6 +34,7 @@ use chronik_core::{
     bootstrap::InitialConfig,
     node::Endpoints,
 };
+use chronik_os::clock::now;
 use futures_util::future::{BoxFuture, join_all};
 use tokio::{net::TcpStream, sync::watch, time::timeout};
 
@@ -54,7 +55,6 @@ use super::{
     kind::Kind,
     running_settings::{NODE_ID, RunningSettings, SettingsFuture},
 };
-use crate::os::clock::now;
 
 /// Timeout for the TCP connection that checks whether a Chronik server's Raft port is open after its API has failed to
 /// respond. It is short, because the failed request may have used most of the time allowed for the poll or probe.

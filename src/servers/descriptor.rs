@@ -54,7 +54,7 @@ impl<A> Capabilities<A> {
 
 /// The part of a [`Descriptor`] that does not depend on the server's address.
 #[derive(Debug)]
-pub(crate) struct Properties {
+pub struct Properties {
     /// The name in `--server`. It is part of stored server ids, so it must never change.
     pub(super) name: &'static str,
     /// The product name and the supported versions.
@@ -64,41 +64,37 @@ pub(crate) struct Properties {
     pub(super) check_secret: fn(&Path) -> Result<(), Fault>,
     /// True if a poll of this kind of server need not say who the leader is or which members are up. The agents then
     /// use what they know about each other's servers.
-    pub(crate) is_status_optional: bool,
+    pub is_status_optional: bool,
     /// True if the driver's placement is pinned, so that a replacement gets the number of the old member.
-    pub(crate) has_pinned_data: bool,
+    pub has_pinned_data: bool,
     /// True if the server reads its peers' addresses only at startup, so that it must restart when one has moved.
-    pub(crate) reads_peers_once: bool,
-    pub(crate) recovery: RecoveryProperties,
+    pub reads_peers_once: bool,
+    pub recovery: RecoveryProperties,
     /// True if every voter holds all the data.
-    #[cfg_attr(
-        not(feature = "aws"),
-        expect(dead_code, reason = "only --aws-lifecycle reads it")
-    )]
-    pub(crate) is_fully_replicated: bool,
+    pub is_fully_replicated: bool,
     /// True if `exec` restarts the server without its agent, unless `--agent-timeout` says otherwise.
-    pub(crate) restarts_without_agent: bool,
+    pub restarts_without_agent: bool,
     /// True if a server that rejects the agent's login is known to serve its clients.
-    pub(crate) serves_if_login_refused: bool,
+    pub serves_if_login_refused: bool,
     /// How `clone detach` gives copied data a new identity; `None` if the server has no tool for that.
-    pub(crate) detach: Option<Detach>,
+    pub detach: Option<Detach>,
     /// The subdirectory of the usual data directory in which a distribution's own service keeps its data.
-    pub(crate) package_subdir: Option<&'static str>,
+    pub package_subdir: Option<&'static str>,
     /// The templates that `exec` renders if the user gives no `--template`.
-    pub(crate) templates: &'static [BuiltInTemplate],
+    pub templates: &'static [BuiltInTemplate],
     /// How `demo --server` runs this server; `None` if it cannot.
-    pub(crate) demo: Option<Demo>,
+    pub demo: Option<Demo>,
 }
 
 /// What `voters recover` can rely on.
 #[derive(Debug)]
-pub(crate) struct RecoveryProperties {
+pub struct RecoveryProperties {
     /// How to make a cluster from a learner's data, if `voters recover` cannot.
-    pub(crate) learner_restore: Option<&'static str>,
+    pub learner_restore: Option<&'static str>,
     /// True if polls and the stopped server's data both show its committed index.
-    pub(crate) has_committed_index: bool,
+    pub has_committed_index: bool,
     /// True if `voters recover` can make a new cluster from the local data, without a backup store.
-    pub(crate) works_without_store: bool,
+    pub works_without_store: bool,
 }
 
 impl Properties {
@@ -135,11 +131,11 @@ impl Properties {
 /// The steps that make a new cluster of one member from copied data. The copy is moved aside between them, and each can be
 /// repeated after a crash.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Detach {
+pub struct Detach {
     /// Writes the new data beside the copy, given the agent's endpoints and the server's command.
-    pub(crate) prepare: fn(&ServerDataDirs, &Endpoints, &[OsString]) -> io::Result<()>,
+    pub prepare: fn(&ServerDataDirs, &Endpoints, &[OsString]) -> io::Result<()>,
     /// Moves the new data into place.
-    pub(crate) install: fn(&ServerDataDirs) -> io::Result<()>,
+    pub install: fn(&ServerDataDirs) -> io::Result<()>,
 }
 
 /// The functions that handle the address in `--server KIND=ADDRESS`.
@@ -182,18 +178,18 @@ impl AddressSyntax<Url> {
 
 /// Describes how `demo --server` runs a server next to each agent.
 #[derive(Debug)]
-pub(crate) struct Demo {
+pub struct Demo {
     /// The server's executable, which must be in `PATH`.
-    pub(crate) program: &'static str,
+    pub program: &'static str,
     /// Returns the agent's `--server` and `--endpoint` flags.
-    pub(crate) agent_flags: fn(DemoAddresses) -> Vec<String>,
+    pub agent_flags: fn(DemoAddresses) -> Vec<String>,
     /// Returns the server's arguments for the given data directory. `exec` adds the cluster settings.
-    pub(crate) arguments: fn(DemoAddresses, &Path) -> Vec<OsString>,
+    pub arguments: fn(DemoAddresses, &Path) -> Vec<OsString>,
 }
 
 /// The loopback addresses that the demo reserves for one server.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct DemoAddresses {
-    pub(crate) client: SocketAddr,
-    pub(crate) peer: SocketAddr,
+pub struct DemoAddresses {
+    pub client: SocketAddr,
+    pub peer: SocketAddr,
 }

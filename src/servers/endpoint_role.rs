@@ -6,7 +6,8 @@ use super::kind::Kind;
 
 /// What an endpoint is for.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum EndpointRole {
+#[doc(hidden)]
+pub enum EndpointRole {
     Client,
     Peer,
 }
@@ -16,7 +17,7 @@ impl EndpointRole {
     ///
     /// A driver's own name for it, such as `client` or `etcd-client`, comes before a similar one from `--endpoint`, such
     /// as `admin-client`. Only a server without a built-in driver is known by such a name alone.
-    pub(crate) fn address(self, endpoints: &Endpoints) -> Option<&str> {
+    pub fn address(self, endpoints: &Endpoints) -> Option<&str> {
         let mut candidates = endpoints
             .iter()
             .filter(|(name, _)| self.matches(name.as_str()));
@@ -38,7 +39,8 @@ impl EndpointRole {
 
 /// Returns the addresses at which a listener may be the server itself. An agent may advertise others, such as an
 /// exporter's. If nothing tells them apart, all count.
-pub(crate) fn server_addresses(kind: Option<Kind>, endpoints: &Endpoints) -> Vec<&str> {
+#[doc(hidden)]
+pub fn server_addresses(kind: Option<Kind>, endpoints: &Endpoints) -> Vec<&str> {
     let standard = kind.map_or(&[][..], |kind| kind.facts().endpoints);
     if !standard.is_empty() {
         // A server that can be identified at its peer port, which is the first, is looked for only there.
@@ -65,15 +67,15 @@ pub(crate) fn server_addresses(kind: Option<Kind>, endpoints: &Endpoints) -> Vec
 }
 
 /// Returns true if an endpoint of this name, on a host with a clustered server, is taken to be that server's.
-#[cfg(feature = "dns")]
-pub(crate) fn is_server_endpoint(name: &str) -> bool {
+#[doc(hidden)]
+pub fn is_server_endpoint(name: &str) -> bool {
     is_standard(name) || is_client_or_peer(name)
 }
 
 /// Returns true if `endpoints` has all those that some kind of server publishes, and `name` is one of them. Gossip does
 /// not name a member's driver, and a single name such as `kafka` may belong to a plain service.
-#[cfg(feature = "dns")]
-pub(crate) fn is_in_server_set(name: &str, endpoints: &Endpoints) -> bool {
+#[doc(hidden)]
+pub fn is_in_server_set(name: &str, endpoints: &Endpoints) -> bool {
     if is_client_or_peer(name) {
         let roles = [EndpointRole::Client, EndpointRole::Peer];
         return roles.iter().all(|role| role.address(endpoints).is_some());
@@ -86,7 +88,6 @@ pub(crate) fn is_in_server_set(name: &str, endpoints: &Endpoints) -> bool {
         .any(|set| set.iter().all(|endpoint| endpoint.of(endpoints).is_some()))
 }
 
-#[cfg(feature = "dns")]
 fn is_client_or_peer(name: &str) -> bool {
     matches!(name, "client" | "etcd-client-ssl" | "peer")
 }

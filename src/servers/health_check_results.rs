@@ -26,27 +26,28 @@ pub enum LocalServerState {
 
 /// The health findings that accompany [`PolledServerStatus`](super::PolledServerStatus).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct ServerHealth {
-    pub(crate) state: LocalServerState,
+#[doc(hidden)]
+pub struct ServerHealth {
+    pub state: LocalServerState,
     /// True if the server serves clients, but rejects the agent.
-    pub(crate) is_login_refused: bool,
+    pub is_login_refused: bool,
     /// True if the poll got no answer in time. The state is then unknown at first, and down if that lasts.
-    pub(crate) has_timed_out: bool,
+    pub has_timed_out: bool,
     /// True if the server responds, but counts as down because it does not follow the cluster's leader.
-    pub(crate) is_stalled: bool,
+    pub is_stalled: bool,
     /// Members that could not be checked, each with the error.
-    pub(crate) unknown: BTreeMap<String, String>,
-    pub(crate) replication_pending: Option<String>,
+    pub unknown: BTreeMap<String, String>,
+    pub replication_pending: Option<String>,
     /// What a restart of the running server costs, unless it is known to hold no data.
-    pub(crate) restart_cost: Option<&'static str>,
+    pub restart_cost: Option<&'static str>,
     /// The value of `--voters`, while this agent asks for the cluster to shrink to it.
-    pub(crate) shrink_target: Option<usize>,
+    pub shrink_target: Option<usize>,
     /// The value of the tag that announces the running settings of an adopted server.
-    pub(crate) settings: Option<String>,
+    pub settings: Option<String>,
 }
 
 impl ServerHealth {
-    pub(crate) fn is_slow(&self) -> bool {
+    pub fn is_slow(&self) -> bool {
         self.has_timed_out && self.state == LocalServerState::Unknown
     }
 }

@@ -31,7 +31,8 @@ use super::{
 };
 
 /// The default of `--server-timeout`.
-pub(crate) const DEFAULT_SERVER_TIMEOUT: Duration = Duration::from_secs(10);
+#[doc(hidden)]
+pub const DEFAULT_SERVER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The driver for a server that follows the contract.
 #[derive(Debug)]
@@ -54,7 +55,8 @@ enum Transport {
 }
 
 /// Creates the driver for the hooks in `dir`, or for `link` if `dir` is empty. The agent announces `own`.
-pub(crate) fn hooks_driver(
+#[doc(hidden)]
+pub fn hooks_driver(
     dir: &Path,
     own: &Endpoints,
     link: StatusLink,

@@ -15,23 +15,25 @@ use serde::{Deserialize, Serialize};
 use super::{error::ServerRequestError, kind::DefaultEndpoint};
 
 /// The own setting with the server's name.
-pub(crate) const SERVER_NAME: &str = "server_name";
+pub const SERVER_NAME: &str = "server_name";
 /// The own setting with the server's numeric id, if its cluster lists members without addresses.
-pub(crate) const NODE_ID: &str = "node_id";
+pub const NODE_ID: &str = "node_id";
 /// The start of the comment in which a generated file repeats `running`, for the case that all agents lose their state.
-pub(crate) const FILE_COMMENT: &str = "# Running settings: ";
+pub const FILE_COMMENT: &str = "# Running settings: ";
 
 pub(crate) type SettingsFuture<'a> = BoxFuture<'a, Result<RunningSettings, ServerRequestError>>;
-pub(crate) type Values = BTreeMap<String, String>;
+pub type Values = BTreeMap<String, String>;
 
 /// What a running server's configuration must keep. It is gossiped, so it must not hold secrets.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct RunningSettings {
     #[serde(default, skip_serializing_if = "Values::is_empty")]
-    pub(crate) shared: Values,
+    #[doc(hidden)]
+    pub shared: Values,
     #[serde(default, skip_serializing_if = "Values::is_empty")]
-    pub(crate) own: Values,
+    #[doc(hidden)]
+    pub own: Values,
 }
 
 impl RunningSettings {
@@ -58,24 +60,24 @@ fn insert_if_valid(values: &mut Values, key: &str, value: String) {
 
 /// What an agent tells the others about its server.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Announcement {
+pub struct Announcement {
     #[serde(flatten)]
-    pub(crate) settings: RunningSettings,
+    pub settings: RunningSettings,
     /// Why the server cannot be adopted, with the fix. Set only while the agent knows no cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) problem: Option<String>,
+    pub problem: Option<String>,
 }
 
 impl Announcement {
     /// Reads a member's announcement. It is empty for an agent of an earlier release.
-    pub(crate) fn of(tags: &Tags) -> Self {
+    pub fn of(tags: &Tags) -> Self {
         ReservedTag::Settings
             .of(tags)
             .and_then(|value| serde_json::from_str(value).ok())
             .unwrap_or_default()
     }
 
-    pub(crate) fn to_tag(&self) -> Option<String> {
+    pub fn to_tag(&self) -> Option<String> {
         serde_json::to_string(self)
             .ok()
             .filter(|tag| *self != Self::default() && check_tag_value(tag).is_ok())

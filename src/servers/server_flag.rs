@@ -36,13 +36,15 @@ macro_rules! define_dispatch {
 
         impl Kind {
             /// Returns the part of this kind's descriptor that does not depend on the server's address.
-            pub(crate) fn properties(self) -> &'static Properties {
+            #[doc(hidden)]
+            pub fn properties(self) -> &'static Properties {
                 match self {
                     $(Self::$variant => &$module::DESCRIPTOR.properties,)*
                 }
             }
 
-            pub(crate) fn has_peer_inspection(self) -> bool {
+            #[doc(hidden)]
+            pub fn has_peer_inspection(self) -> bool {
                 match self {
                     $(Self::$variant => $module::DESCRIPTOR.capabilities.peer_inspection.is_some(),)*
                 }
@@ -68,13 +70,15 @@ macro_rules! define_dispatch {
             }
 
             /// Returns the server's snapshots, if it has any. Hooks are given the endpoints `own`.
-            pub(crate) fn snapshots_at(&self, own: &Endpoints, tls: &TlsFiles) -> Option<Arc<dyn Snapshots>> {
+            #[doc(hidden)]
+            pub fn snapshots_at(&self, own: &Endpoints, tls: &TlsFiles) -> Option<Arc<dyn Snapshots>> {
                 match self {
                     $(Self::$variant(address) => ($module::DESCRIPTOR.capabilities.snapshots)(address, own, tls),)*
                 }
             }
 
-            pub(crate) fn defrag(&self, tls: &TlsFiles) -> Option<Arc<dyn Defrag>> {
+            #[doc(hidden)]
+            pub fn defrag(&self, tls: &TlsFiles) -> Option<Arc<dyn Defrag>> {
                 match self {
                     $(Self::$variant(address) => {
                         let create = $module::DESCRIPTOR.capabilities.defrag?;
@@ -83,7 +87,8 @@ macro_rules! define_dispatch {
                 }
             }
 
-            pub(crate) fn managed_tls(&self, tls: &TlsFiles) -> Option<Arc<dyn ManagedTls>> {
+            #[doc(hidden)]
+            pub fn managed_tls(&self, tls: &TlsFiles) -> Option<Arc<dyn ManagedTls>> {
                 match self {
                     $(Self::$variant(address) => {
                         let create = $module::DESCRIPTOR.capabilities.managed_tls?;
@@ -92,7 +97,8 @@ macro_rules! define_dispatch {
                 }
             }
 
-            pub(crate) fn peer_inspection(&self, tls: &TlsFiles) -> Option<Arc<dyn PeerInspection>> {
+            #[doc(hidden)]
+            pub fn peer_inspection(&self, tls: &TlsFiles) -> Option<Arc<dyn PeerInspection>> {
                 match self {
                     $(Self::$variant(address) => {
                         let create = $module::DESCRIPTOR.capabilities.peer_inspection?;
@@ -101,7 +107,8 @@ macro_rules! define_dispatch {
                 }
             }
 
-            pub(crate) fn start_guard(&self, tls: &TlsFiles) -> Option<Arc<dyn StartGuard>> {
+            #[doc(hidden)]
+            pub fn start_guard(&self, tls: &TlsFiles) -> Option<Arc<dyn StartGuard>> {
                 match self {
                     $(Self::$variant(address) => {
                         let create = $module::DESCRIPTOR.capabilities.start_guard?;
@@ -144,7 +151,8 @@ macro_rules! define_dispatch {
 with_kinds!(define_dispatch);
 
 impl Kind {
-    pub(crate) fn recovery_support(self) -> Support {
+    #[doc(hidden)]
+    pub fn recovery_support(self) -> Support {
         match self.facts().recovery {
             None => Support::None,
             Some(_) if self.properties().recovery.has_committed_index => Support::Ranked,
@@ -158,7 +166,8 @@ impl Kind {
     }
 
     /// Returns the built-in templates of all kinds.
-    pub(crate) fn all_templates() -> impl Iterator<Item = &'static BuiltInTemplate> {
+    #[doc(hidden)]
+    pub fn all_templates() -> impl Iterator<Item = &'static BuiltInTemplate> {
         KINDS.iter().flat_map(|kind| kind.properties().templates)
     }
 }
@@ -176,7 +185,8 @@ impl StringEnum for Kind {
 }
 
 impl ServerFlag {
-    pub(crate) const API: &str = "api";
+    #[doc(hidden)]
+    pub const API: &str = "api";
 
     /// Returns `--server api`, with which the server reports to the agent. It follows the contract of hooks, and is
     /// represented as hooks without a directory.
@@ -185,19 +195,22 @@ impl ServerFlag {
     }
 
     /// Like [`Self::snapshots_at`], for a caller that does not query the running server.
-    pub(crate) fn snapshots(&self, tls: &TlsFiles) -> Option<Arc<dyn Snapshots>> {
+    #[doc(hidden)]
+    pub fn snapshots(&self, tls: &TlsFiles) -> Option<Arc<dyn Snapshots>> {
         self.snapshots_at(&Endpoints::new(), tls)
     }
 
     /// Returns the `HOST:PORT` that the agent connects to.
-    pub(crate) fn address(&self) -> Option<String> {
+    #[doc(hidden)]
+    pub fn address(&self) -> Option<String> {
         if self.kind() == Kind::Hooks {
             return None;
         }
         self.place().rsplit("://").next().map(str::to_owned)
     }
 
-    pub(crate) fn is_api(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_api(&self) -> bool {
         *self == Self::api()
     }
 }
@@ -270,7 +283,7 @@ fn complete_url(text: &str, default: &str) -> Option<String> {
         .filter(|port| !port.contains(':'))
         .unwrap_or(text);
     // If the text is not a form of socket address, as with a host name, it only gets the default's scheme.
-    match crate::os::spelling::listener(text, default_address.parse().ok()?) {
+    match chronik_os::spelling::listener(text, default_address.parse().ok()?) {
         Some(addr) => Some(format!("{scheme_prefix}{addr}")),
         None => Some(format!("{scheme_prefix}{text}")),
     }

@@ -16,45 +16,45 @@ pub(crate) type SnapshotStream = BoxStream<'static, io::Result<Bytes>>;
 
 /// How far a running server's data has advanced.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct DataPosition {
+pub struct DataPosition {
     /// The applied log index.
-    pub(crate) index: Option<u64>,
+    pub index: Option<u64>,
     /// A text that changes whenever the data does, and is equal on all members that are up to date; `None` if unknown.
-    pub(crate) data_version: Option<String>,
+    pub data_version: Option<String>,
 }
 
 /// How far a cluster may have advanced beyond its last known state. It exceeds a week of 1,500 writes a second.
-pub(crate) const REVISION_BUMP: u64 = 1_000_000_000;
+pub const REVISION_BUMP: u64 = 1_000_000_000;
 
 /// A request to make a new cluster whose only member is the local server.
 #[derive(Debug, Clone)]
-pub(crate) struct RestoreJob {
-    pub(crate) dirs: ServerDataDirs,
+pub struct RestoreJob {
+    pub dirs: ServerDataDirs,
     /// A snapshot file outside the staging directory; `None` to use the stopped server's own data.
-    pub(crate) snapshot: Option<PathBuf>,
+    pub snapshot: Option<PathBuf>,
     /// The agent's name.
-    pub(crate) name: String,
-    pub(crate) endpoints: Endpoints,
+    pub name: String,
+    pub endpoints: Endpoints,
     /// A text that is unique to the new cluster. For hooks, the new cluster id.
-    pub(crate) token: String,
+    pub token: String,
     /// The id that a new etcd cluster gets; `None` for the one that follows from the token.
-    pub(crate) etcd_cluster: Option<EtcdClusterId>,
+    pub etcd_cluster: Option<EtcdClusterId>,
     /// The least amount by which to advance revisions that clients may have seen; 0 to leave them as they are.
-    pub(crate) revision_bump: u64,
+    pub revision_bump: u64,
     /// The highest log index among the store's backups.
-    pub(crate) backed_up_index: Option<u64>,
+    pub backed_up_index: Option<u64>,
     /// The server's command, as given to `exec`.
-    pub(crate) command: Vec<OsString>,
+    pub command: Vec<OsString>,
     /// The `--set` values of `exec`, and their defaults.
-    pub(crate) set: Vec<(String, String)>,
+    pub set: Vec<(String, String)>,
     /// The credential that the new cluster must accept; `None` to leave its users alone.
-    pub(crate) login: Option<Login>,
+    pub login: Option<Login>,
 }
 
 /// How the agent authenticates to its server.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "method", rename_all = "snake_case")]
-pub(crate) enum Login {
+pub enum Login {
     /// The agent has no credential.
     None,
     /// With a client certificate.
@@ -84,16 +84,16 @@ impl Debug for Login {
 
 /// How advanced a stopped server's data is.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct StoredPosition {
+pub struct StoredPosition {
     /// The committed index, which is comparable with [`DataPosition::index`].
-    pub(crate) index: Option<u64>,
+    pub index: Option<u64>,
     /// The term of the entry at that index.
-    pub(crate) term: Option<u64>,
-    pub(crate) log_end: Option<LogEnd>,
+    pub term: Option<u64>,
+    pub log_end: Option<LogEnd>,
 }
 
 /// The snapshots of one server. The agent calls the asynchronous methods, and `exec` the blocking ones.
-pub(crate) trait Snapshots: Debug + Send + Sync {
+pub trait Snapshots: Debug + Send + Sync {
     /// Returns the current position. A snapshot that is started afterwards is at least that recent.
     fn position(&self) -> BoxFuture<'_, Result<DataPosition, String>>;
 

@@ -6,8 +6,9 @@ use std::{
     path::{self, Path, PathBuf},
 };
 
+use chronik_os::atomic_file::sync_dir;
+
 use super::launch::data_dir::{ARCHIVE_DIR, create_dir_inheriting_owner, parent_dir, unix_ms};
-use crate::os::atomic_file::sync_dir;
 
 /// The staging directory of one data directory.
 #[derive(Debug)]

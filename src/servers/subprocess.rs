@@ -8,6 +8,7 @@ use std::{
 };
 
 use bytes::{Bytes, BytesMut};
+use chronik_os::stall::unless_stalled;
 use futures_util::{Stream, stream::try_unfold};
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, waitid};
 use tokio::{
@@ -17,7 +18,6 @@ use tokio::{
 };
 
 use super::driver::Fault;
-use crate::os::stall::unless_stalled;
 
 /// Number of bytes kept from the end of the program's standard error, of which only the last line is shown.
 const STDERR_TAIL: usize = 4 << 10;
@@ -35,7 +35,8 @@ const INCONCLUSIVE_CODES: [i32; 3] = [77, 126, 127];
 
 /// The reason why a program failed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum SubprocessError {
+#[doc(hidden)]
+pub enum SubprocessError {
     /// The program timed out.
     #[error("it timed out after {} s, and was killed", .0.as_secs())]
     Late(Duration),
@@ -174,7 +175,8 @@ pub(super) fn stream(
 }
 
 /// Runs an event handler, and discards its output. If it exits within `within`, its background jobs keep running.
-pub(crate) async fn run_handler(
+#[doc(hidden)]
+pub async fn run_handler(
     command: Command,
     input: &[u8],
     within: Duration,
@@ -225,7 +227,8 @@ fn discard_in_background(pipe: ChildStderr) -> io::Result<()> {
 }
 
 /// Waits for a future from blocking code. It gets its own thread, because runtimes cannot nest.
-pub(crate) fn block_on<T: Send>(future: impl Future<Output = T> + Send) -> io::Result<T> {
+#[doc(hidden)]
+pub fn block_on<T: Send>(future: impl Future<Output = T> + Send) -> io::Result<T> {
     let run = || {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()

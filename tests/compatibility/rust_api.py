@@ -1,7 +1,7 @@
 """Compares directories of rustdoc JSON: those of the releases, oldest first, and then the current one.
 
 Reports what a release offers and the current API does not, and types added since the last release that could never gain
-a variant or a field. rustdoc omits `#[doc(hidden)]` items, so they are exempt.
+a variant or a field. `#[doc(hidden)]` items are exempt, and so is what only a hidden module leads to.
 
 Each API becomes a set of one-line facts, such as a function's signature or the complete list of an enum's variants.
 Unlike cargo-semver-checks, this compares types and follows re-exports between the crates. It is stricter than the
@@ -30,6 +30,10 @@ def bracketed(parts: Iterable[str]) -> str:
     return f"<{text}>" if text else ""
 
 
+def is_hidden(item: Node) -> bool:
+    return {"other": "#[doc(hidden)]"} in item["attrs"]
+
+
 class Crate:
     """The rustdoc JSON of one crate. `workspace` maps the name of each crate to its `Crate`."""
 
@@ -42,6 +46,11 @@ class Crate:
         self.root = self.items[document["root"]]
         # The public path that stands for each type and trait in signatures, by the path of its definition.
         self.public_names: dict[tuple[str, ...], str] = {}
+
+    def visible(self, ids: Iterable[int | None]) -> list[Node]:
+        """Returns the items with these ids, except the private and the hidden ones."""
+        items = [self.items[key] for key in ids if key is not None and key in self.items]
+        return [item for item in items if not is_hidden(item)]
 
     def path(self, path: Node) -> str:
         """Renders a named type or trait. The workspace's own go by a public path, so that they can be moved and renamed."""
@@ -153,7 +162,7 @@ class Crate:
 
     def children(self, module: Node, name: str) -> Iterator[tuple["Crate", Node, str]]:
         """Yields the items of a module with their crates and paths, following re-exports within the workspace."""
-        for item in (self.items[child] for child in module["items"]):
+        for item in self.visible(module["items"]):
             if (use := item["inner"].get("use")) is None:
                 yield self, item, f"{name}::{item['name']}"
                 continue
@@ -181,24 +190,26 @@ class Crate:
         """Describes a struct or a variant. If a program can build it with a literal, it cannot gain a field."""
         shape, content = tagged(tagged(item["inner"])[1]["kind"])
         ids = content["fields"] if isinstance(content, dict) else content or []
-        fields = [self.items[field] for field in ids if field is not None]
+        fields = self.visible(ids)
         for field in fields:
             yield f"field {name}.{field['name']}: {self.type(field['inner']['struct_field'])}"
-        is_private = None in ids or (isinstance(content, dict) and content["has_stripped_fields"])
+        is_private = len(fields) < len(ids) or (isinstance(content, dict) and content["has_stripped_fields"])
         if not is_private and "non_exhaustive" not in item["attrs"]:
             yield f"literal {name} ({shape}) {{{', '.join(sorted(field['name'] for field in fields))}}}"
 
     def variants(self, item: Node, name: str) -> Iterator[str]:
-        variants = [self.items[variant] for variant in item["inner"]["enum"]["variants"]]
+        enum = item["inner"]["enum"]
+        variants = self.visible(enum["variants"])
         for variant in variants:
             yield f"variant {name}::{variant['name']}"
             yield from self.fields(variant, f"{name}::{variant['name']}")
-        if not item["inner"]["enum"]["has_stripped_variants"] and "non_exhaustive" not in item["attrs"]:
+        is_partial = enum["has_stripped_variants"] or len(variants) < len(enum["variants"])
+        if not is_partial and "non_exhaustive" not in item["attrs"]:
             yield f"exhaustive {name} {{{', '.join(sorted(variant['name'] for variant in variants))}}}"
 
     def trait(self, item: Node, name: str) -> Iterator[str]:
         trait, required = item["inner"]["trait"], []
-        for member in (self.items[member] for member in trait["items"]):
+        for member in self.visible(trait["items"]):
             yield from self.facts(member, f"{name}::{member['name']}")
             content = tagged(member["inner"])[1]
             if not content.get("has_body", content.get("value", content.get("type"))):
@@ -210,7 +221,7 @@ class Crate:
             yield from self.impl(self.items[impl]["inner"]["impl"], name)
 
     def impl(self, impl: Node, name: str) -> Iterator[str]:
-        members = [self.items[member] for member in impl["items"] if member in self.items]
+        members = self.visible(impl["items"])
         if impl["trait"] is None:
             for member in members:
                 yield from self.facts(member, f"{name}::{member['name']}")

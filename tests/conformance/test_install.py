@@ -14,7 +14,7 @@ from hosts import AGENT, REPO, eventually, shell
 from stores import require_backup
 
 VERSION = tomllib.loads((REPO / "Cargo.toml").read_text())["workspace"]["package"]["version"]
-LIBRARIES = ("chronik-core", "chronik-providers", "chronik-rules")
+LIBRARIES = tuple(f"chronik-{name}" for name in ("backup", "core", "node", "os", "providers", "rules", "servers"))
 # Not the main target directory, where `cargo install` would replace the binary that other tests are running.
 BUILD_DIR = REPO / os.environ.get("CARGO_TARGET_DIR", "target") / "install"
 GUIDE = "docs/how-to/install.md"
@@ -40,12 +40,9 @@ def crates(tmp_path):
 
 def test_crates_hold_their_sources_and_licences_and_no_test_suites(crates):
     def packaged(source):
-        if source.startswith("src/core/"):
-            return crates["chronik-core"] / source.removeprefix("src/core/")
-        if source.startswith("src/rules/"):
-            return crates["chronik-rules"] / source.removeprefix("src/rules/")
-        if source.startswith("providers/"):
-            return crates["chronik-providers"] / source.removeprefix("providers/")
+        folder, _, rest = source.removeprefix("src/").partition("/")
+        if f"chronik-{folder}" in LIBRARIES:
+            return crates[f"chronik-{folder}"] / rest
         return crates["chronik-agent"] / source
 
     sources = run("git", "ls-files", "src", "providers/src").splitlines()
@@ -77,7 +74,7 @@ def test_manifests_use_the_current_image():
 
 def test_build_for_another_system_stops_with_one_sentence(tmp_path):
     script = tmp_path / "build-script"
-    run("rustc", "--edition=2024", "src/build/main.rs", "-o", script)
+    run("rustc", "--edition=2024", "src/program/build/main.rs", "-o", script)
 
     (line,) = run(script, CARGO_CFG_TARGET_OS="macos").splitlines()
 
@@ -86,7 +83,7 @@ def test_build_for_another_system_stops_with_one_sentence(tmp_path):
 
 def test_version_names_the_commit_of_its_own_sources(tmp_path):
     script, checkout = tmp_path / "build-script", tmp_path / "a checkout"
-    run("rustc", "--edition=2024", "src/build/main.rs", "-o", script)
+    run("rustc", "--edition=2024", "src/program/build/main.rs", "-o", script)
 
     def git(*arguments, cwd=checkout):
         return run("git", "-c", "user.name=test", "-c", "user.email=test@example.com", *arguments, cwd=cwd)
@@ -95,7 +92,7 @@ def test_version_names_the_commit_of_its_own_sources(tmp_path):
         """Returns the version, and the modification times by which cargo decides to run the script again."""
         package = {"CARGO_MANIFEST_DIR": str(root), "CARGO_PKG_VERSION": "1.2.3"}
         output = run(script, cwd=root, CARGO_CFG_TARGET_OS="linux", PROFILE=profile, **package)
-        assert "rerun-if-changed=src/build" in output, "cargo would rebuild after a change to any file"
+        assert "rerun-if-changed=src/program/build" in output, "cargo would rebuild after a change to any file"
         watched = [Path(path) for path in re.findall("rerun-if-changed=(/.*)", output)]
         assert all(path.exists() for path in watched), "a missing file causes a rebuild every time"
         return re.search("VERSION_WITH_COMMIT=(.*)", output)[1], {path: path.stat().st_mtime_ns for path in watched}

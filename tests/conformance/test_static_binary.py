@@ -78,9 +78,9 @@ class Root:
 
 
 def build_probe(directory, build_script):
-    (directory / "src").mkdir()
+    (directory / "src/program").mkdir(parents=True)
     (directory / "src/main.rs").write_text(PROBE)
-    (directory / "src/build").symlink_to(REPO / "src/build")
+    (directory / "src/program/build").symlink_to(REPO / "src/program/build")
     (directory / "Cargo.toml").write_text(f'[package]\nname = "probe"\nedition = "2024"\n{build_script}\n[workspace]')
     build = f"cargo build --config {REPO}/deploy/build/static.toml"
     triple = f"{platform.machine()}-unknown-linux-gnu"

@@ -45,18 +45,6 @@ pub(super) fn graph<'a>(folder: &str, files: &'a [(String, String)]) -> ImportGr
         .iter()
         .filter(|(path, _)| below(path, folder))
         .collect();
-    // A directory with its own `lib.rs` is a different crate.
-    let roots = files
-        .iter()
-        .filter_map(|(path, _)| path.strip_suffix("/lib.rs"));
-    let others: Vec<_> = roots
-        .filter(|root| *root != folder)
-        .map(str::to_owned)
-        .collect();
-    let files: Vec<_> = files
-        .into_iter()
-        .filter(|(path, _)| !others.iter().any(|other| below(path, other)))
-        .collect();
     let modules = files
         .iter()
         .map(|(path, _)| (module(folder, path), path.as_str()))

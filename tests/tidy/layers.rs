@@ -4,6 +4,9 @@ use std::collections::BTreeSet;
 
 use super::{code, operator::ENTRY_FILES, without_tests};
 
+/// The compiler keeps the order between crates. These have an order of modules too.
+const LAYERED_CRATES: [&str; 4] = ["src/program/", "src/node/", "src/rules/", "src/core/"];
+
 /// The modules of each layer in the first code block after `heading`, from the top.
 pub(super) fn parse<'a>(page: &'a str, heading: &str) -> Vec<Vec<&'a str>> {
     let block = page
@@ -35,7 +38,7 @@ pub(super) fn find_layer_violations(
             .into_iter()
             .filter(|imported| *imported != module)
         {
-            let is_entry = imported == "operator" && ENTRY_FILES.contains(&path.as_str());
+            let is_entry = is_entry(path, &imported);
             if !is_entry && layer(&imported).is_none_or(|there| there <= here) {
                 found.push(format!(
                     "{path} imports {imported}, which is not below {module}"
@@ -46,12 +49,20 @@ pub(super) fn find_layer_violations(
     found
 }
 
-/// The module to which a file belongs; none for the roots of crates.
+/// Returns true for the few imports that may point upwards.
+fn is_entry(path: &str, imported: &str) -> bool {
+    match imported {
+        "operator" => ENTRY_FILES.contains(&path),
+        "exec" | "setup" => path.starts_with("src/program/cli/commands"),
+        _ => false,
+    }
+}
+
+/// The module to which a file belongs; none for the roots of crates, and in crates without layers.
 fn module(path: &str) -> Option<&str> {
-    let below = path
-        .trim_start_matches("src/")
-        .trim_start_matches("core/")
-        .trim_start_matches("rules/");
+    let below = LAYERED_CRATES
+        .iter()
+        .find_map(|folder| path.strip_prefix(folder))?;
     let module = below.trim_end_matches(".rs").split('/').next()?;
     (!["lib", "fuzzing", "state_search"].contains(&module)).then_some(module)
 }
@@ -97,17 +108,17 @@ fn detects_upward_and_same_layer_imports() {
     assert_eq!(layers, [vec!["a", "b"], vec!["c"]]);
     let file = |path: &str, text: &str| (path.to_owned(), text.to_owned());
     let files = [
-        file("src/a.rs", "use crate::{c::{X, Y}, a::Z};"),
-        file("src/b/x.rs", "fn f() { crate::a::f() }"),
+        file("src/node/a.rs", "use crate::{c::{X, Y}, a::Z};"),
+        file("src/node/b/x.rs", "fn f() { crate::a::f() }"),
         file("src/core/c.rs", "use crate::b::B; // crate::a"),
-        file("src/d.rs", ""),
+        file("src/node/d.rs", ""),
     ];
     assert_eq!(
         find_layer_violations(&layers, &files),
         [
-            "src/b/x.rs imports a, which is not below b",
+            "src/node/b/x.rs imports a, which is not below b",
             "src/core/c.rs imports b, which is not below c",
-            "src/d.rs: d is in no layer"
+            "src/node/d.rs: d is in no layer"
         ]
     );
 }

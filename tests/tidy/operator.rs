@@ -1,15 +1,14 @@
 //! Checks the boundary between the sidecar and the operator, and the order of the operator's features.
 
-use super::{code, imports, is_sans_io, layers, without_tests};
+use super::{code, imports, layers, without_tests};
 
 /// The only files of the sidecar that may name the operator.
-pub(super) const ENTRY_FILES: [&str; 6] = [
-    "src/agent/event_loop.rs",
-    "src/agent/instance.rs",
-    "src/agent/publishing/publish_snapshots.rs",
-    "src/cli/commands.rs",
-    "src/handle.rs",
-    "src/http/routes.rs",
+pub(super) const ENTRY_FILES: [&str; 5] = [
+    "src/node/agent/event_loop.rs",
+    "src/node/agent/instance.rs",
+    "src/node/agent/publishing/publish_snapshots.rs",
+    "src/node/handle.rs",
+    "src/node/http/routes.rs",
 ];
 
 /// Returns the sidecar's files that import the operator, or reach it through a field.
@@ -25,7 +24,7 @@ pub(super) fn find_entry_files(files: &[(String, String)]) -> Vec<&str> {
     };
     files
         .iter()
-        .filter(|(path, _)| !path.starts_with("src/operator") && !is_sans_io(path))
+        .filter(|(path, _)| path.starts_with("src/node/") && !path.starts_with("src/node/operator"))
         .filter(|(_, text)| layers::imported(text).contains("operator") || uses_field(text))
         .map(|(path, _)| path.as_str())
         .collect()
@@ -38,7 +37,7 @@ pub(super) fn find_order_violations(
 ) -> Vec<String> {
     let rank = |feature| order.iter().position(|line| line.contains(&feature));
     let mut found = Vec::new();
-    for (path, imported) in imports::graph("src", files) {
+    for (path, imported) in imports::graph("src/node", files) {
         let Some(here) = feature(path) else { continue };
         if rank(here).is_none() {
             found.push(format!("{path}: {here} is not listed"));
@@ -56,36 +55,39 @@ pub(super) fn find_order_violations(
 }
 
 fn feature(path: &str) -> Option<&str> {
-    Some(path.strip_prefix("src/operator/")?.split_once('/')?.0)
+    Some(path.strip_prefix("src/node/operator/")?.split_once('/')?.0)
 }
 
 #[test]
 fn detects_entry_files_and_upward_imports() {
     let files = [
-        ("src/x.rs", "use crate::{api, operator::a};"),
-        ("src/y.rs", "fn f() { handle.operator.get() }"),
+        ("src/node/x.rs", "use crate::{api, operator::a};"),
+        ("src/node/y.rs", "fn f() { handle.operator.get() }"),
         (
-            "src/z.rs",
+            "src/node/z.rs",
             "fn f() { it.operator().operator_name } // crate::operator",
         ),
-        ("src/operator.rs", ""),
-        ("src/operator/a.rs", ""),
-        ("src/operator/a/state.rs", ""),
-        ("src/operator/a/task.rs", "use crate::operator::b::task::f;"),
-        ("src/operator/b.rs", ""),
+        ("src/node/operator.rs", ""),
+        ("src/node/operator/a.rs", ""),
+        ("src/node/operator/a/state.rs", ""),
         (
-            "src/operator/b/task.rs",
+            "src/node/operator/a/task.rs",
+            "use crate::operator::b::task::f;",
+        ),
+        ("src/node/operator/b.rs", ""),
+        (
+            "src/node/operator/b/task.rs",
             "use crate::operator::a::{state::A, task::g};",
         ),
-        ("src/operator/c/task.rs", ""),
+        ("src/node/operator/c/task.rs", ""),
     ]
     .map(|(path, text)| (path.to_owned(), text.to_owned()));
-    assert_eq!(find_entry_files(&files), ["src/x.rs", "src/y.rs"]);
+    assert_eq!(find_entry_files(&files), ["src/node/x.rs", "src/node/y.rs"]);
     assert_eq!(
         find_order_violations(&[vec!["a"], vec!["b"]], &files),
         [
-            "src/operator/b/task.rs imports src/operator/a/task.rs",
-            "src/operator/c/task.rs: c is not listed"
+            "src/node/operator/b/task.rs imports src/node/operator/a/task.rs",
+            "src/node/operator/c/task.rs: c is not listed"
         ]
     );
 }

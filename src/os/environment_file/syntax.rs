@@ -11,10 +11,10 @@ const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 /// What systemd takes from an environment file.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct EnvironmentFile {
+pub struct EnvironmentFile {
     pub(crate) variables: BTreeMap<String, String>,
     /// What systemd ignores, or reads differently than it looks. No warning quotes the file, which holds secrets.
-    pub(crate) warnings: Vec<String>,
+    pub warnings: Vec<String>,
 }
 
 pub(super) fn parse(bytes: &[u8]) -> EnvironmentFile {

@@ -2,8 +2,18 @@
 
 use tracing_subscriber::filter::Targets;
 
-/// One line for each module that logs and has moved: its former path, a space, and its current path.
+/// One line for each module that logs and has moved: its former path, a space, and its current path. Both are written
+/// as if the crates in [`EXTRACTED`] were still part of `chronik_agent`.
 const MOVED: &str = include_str!("former_targets.txt");
+
+/// The parts of `chronik_agent` that are now in other crates, with their current paths.
+const EXTRACTED: [(&str, &str); 5] = [
+    ("chronik_agent", "chronik_node"),
+    ("chronik_agent::backup_store", "chronik_backup"),
+    ("chronik_agent::os", "chronik_os"),
+    ("chronik_agent::pki", "chronik_servers::pki"),
+    ("chronik_agent::servers", "chronik_servers"),
+];
 
 fn moves() -> impl Iterator<Item = (&'static str, &'static str)> {
     MOVED.lines().filter_map(|line| line.split_once(' '))
@@ -13,6 +23,45 @@ fn moves() -> impl Iterator<Item = (&'static str, &'static str)> {
 /// `levels` plus an entry for the current path of each renamed module that the filter matches. The longest matching
 /// prefix determines the level.
 pub(super) fn translate(levels: &Targets) -> Targets {
+    let renamed = follow_moves(levels);
+
+    // A later entry replaces an earlier one with the same path.
+    let mut directives: Vec<_> = renamed.iter().collect();
+    directives.sort_by_key(|(prefix, _)| prefix.len());
+
+    let mut translated = renamed.clone();
+    for (prefix, level) in directives {
+        for target in extracted_paths(prefix) {
+            if !is_selected_by_crate_name(levels, &target) {
+                translated = translated.with_target(target, level);
+            }
+        }
+    }
+    translated
+}
+
+/// Returns the paths in the extracted crates that `prefix` used to match.
+fn extracted_paths(prefix: &str) -> Vec<String> {
+    let mut paths = Vec::new();
+    for (former, current) in EXTRACTED {
+        if former.starts_with(prefix) {
+            paths.push(current.to_owned());
+        } else if let Some(rest) = prefix.strip_prefix(former) {
+            paths.push(format!("{current}{rest}"));
+        }
+    }
+    paths
+}
+
+/// Returns true if the filter selects `target` by the name of its current crate, which overrides all former names.
+fn is_selected_by_crate_name(levels: &Targets, target: &str) -> bool {
+    let crate_name = target.split("::").next().unwrap_or(target);
+    levels
+        .iter()
+        .any(|(prefix, _)| prefix.starts_with(crate_name) && target.starts_with(prefix))
+}
+
+fn follow_moves(levels: &Targets) -> Targets {
     let mut translated = levels.clone();
     for (_, current) in moves() {
         let most_specific = levels
@@ -46,23 +95,59 @@ mod tests {
         translate(&filter.parse().unwrap()).would_enable(target, &Level::DEBUG)
     }
 
+    #[test]
+    fn filter_for_the_agent_selects_the_extracted_crates() {
+        for target in [
+            "chronik_agent::exec",
+            "chronik_backup::bucket",
+            "chronik_node::http::server",
+            "chronik_os::watchdog",
+            "chronik_servers::etcd",
+        ] {
+            assert!(logs_debug("info,chronik_agent=debug", target), "{target}");
+            assert!(!logs_debug("debug,chronik_agent=info", target), "{target}");
+        }
+        assert!(!logs_debug(
+            "info,chronik_agent=debug",
+            "chronik_core::gossip"
+        ));
+    }
+
+    #[test]
+    fn filter_for_a_module_follows_it_into_its_crate() {
+        let filter = "chronik_agent=warn,chronik_agent::servers::etcd=debug,chronik_agent::backup_store=debug";
+
+        assert!(logs_debug(filter, "chronik_servers::etcd::members"));
+        assert!(logs_debug(filter, "chronik_backup::bucket"));
+        assert!(!logs_debug(filter, "chronik_servers::nats"));
+        assert!(!logs_debug(filter, "chronik_node::http::server"));
+    }
+
+    #[test]
+    fn current_crate_name_overrides_the_former_one() {
+        let filter = "chronik_agent=info,chronik_node=debug";
+
+        assert!(logs_debug(filter, "chronik_node::agent::event_loop"));
+        assert!(!logs_debug(filter, "chronik_servers::etcd"));
+    }
+
     /// The event loop and the reconciler were once below `host`. The HTTP server never was.
     #[test]
     fn former_prefix_selects_the_moved_modules_only() {
         let filter = "info,chronik_agent::host=debug";
 
-        assert!(logs_debug(filter, "chronik_agent::agent::event_loop"));
+        assert!(logs_debug(filter, "chronik_node::agent::event_loop"));
         assert!(logs_debug(
             filter,
-            "chronik_agent::operator::repair::reconciler::apply"
+            "chronik_node::operator::repair::reconciler::apply"
         ));
-        assert!(!logs_debug(filter, "chronik_agent::http::server"));
+        assert!(!logs_debug(filter, "chronik_node::http::server"));
     }
 
     /// A log filter that names the reconciler by either of its former paths still applies to it.
     #[test]
     fn module_that_moved_twice_has_both_former_paths() {
-        let current_path = "chronik_agent::operator::repair::reconciler::apply";
+        let current_path = "chronik_node::operator::repair::reconciler::apply";
 
         for former in ["host::reporter", "reconciler"] {
             let filter = format!("chronik_agent=info,chronik_agent::{former}=debug");
@@ -88,9 +173,9 @@ mod tests {
             "chronik_agent::agent::event_loop=off",
         ]
         .join(",");
-        let formerly_in_host = "chronik_agent::agent::state::persist";
-        let formerly_in_host_reporter = "chronik_agent::operator::repair::reconciler::apply";
-        let formerly_in_host_but_turned_off = "chronik_agent::agent::event_loop";
+        let formerly_in_host = "chronik_node::agent::state::persist";
+        let formerly_in_host_reporter = "chronik_node::operator::repair::reconciler::apply";
+        let formerly_in_host_but_turned_off = "chronik_node::agent::event_loop";
 
         assert!(logs_debug(&filter, formerly_in_host));
         assert!(!logs_debug(&filter, formerly_in_host_reporter));
@@ -105,7 +190,10 @@ mod tests {
 
         for (_former, current) in moves() {
             let file = current
-                .replace("chronik_agent", "src")
+                .replace("chronik_agent::backup_store", "src/backup")
+                .replace("chronik_agent::os", "src/os")
+                .replace("chronik_agent::servers", "src/servers")
+                .replace("chronik_agent", "src/node")
                 .replace("chronik_core", "src/core")
                 .replace("chronik_rules", "src/rules")
                 .replace("chronik_providers", "providers/src")
@@ -113,7 +201,7 @@ mod tests {
 
             assert!(
                 Path::new(env!("CARGO_MANIFEST_DIR"))
-                    .join(file + ".rs")
+                    .join(format!("../../{file}.rs"))
                     .exists(),
                 "{current}"
             );

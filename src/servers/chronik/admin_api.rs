@@ -11,7 +11,7 @@ use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::Value;
 
 use super::raft_config_comparison::ChronikMemberView;
-use crate::servers::{
+use crate::{
     client::{http::Client, tls::TlsFiles, url::Url},
     driver::{Fault, PROBE_TIMEOUT, ServerRequestError},
     kind::DefaultEndpoint,

@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::servers::launch::{config_file::read_previous, data_dir};
+use crate::launch::{config_file::read_previous, data_dir};
 
 const DEFAULT_DATA_DIR: &str = "./data";
 

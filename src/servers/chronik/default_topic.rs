@@ -14,7 +14,7 @@ use super::{
     admin_api::{AdminApi, Partition, Status},
     kafka_offsets,
 };
-use crate::servers::client::url::Url;
+use crate::client::url::Url;
 
 const TOPIC: &str = "chronik-default";
 
@@ -94,11 +94,12 @@ pub(super) async fn ask(id: u16, status: &Status, api: &AdminApi, kafka_port: u1
 
 #[cfg(test)]
 mod tests {
+    use chronik_os::clock::now;
+
     use super::{
         Observation::{Absent, Empty, Unknown},
         *,
     };
-    use crate::os::clock::now;
 
     /// Partition 0 is empty at first. Each of the `later` observations has its time in seconds.
     fn is_empty_after(later: &[(u64, Observation)]) -> bool {

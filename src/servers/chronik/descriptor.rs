@@ -9,14 +9,14 @@ use super::{
     replacement_settings::LEADER_REBALANCE,
     start_guard::ChronikStartGuard,
 };
-use crate::servers::{
+use crate::{
     client::url::Url,
     descriptor::{AddressSyntax, Capabilities, Descriptor, Properties},
     kind::{DefaultEndpoint, ServerKindProperties},
     launch::built_in_template::{BuiltInTemplate, ClusterSettings},
 };
 
-pub(in crate::servers) static DESCRIPTOR: Descriptor<Url> = Descriptor {
+pub(crate) static DESCRIPTOR: Descriptor<Url> = Descriptor {
     properties: Properties {
         templates: &[TEMPLATE],
         has_pinned_data: true,

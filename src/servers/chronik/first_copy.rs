@@ -17,6 +17,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use chronik_os::{atomic_file, clock::now};
 use futures_util::future::{BoxFuture, join_all};
 use tokio::{sync::watch, time::sleep};
 
@@ -25,10 +26,7 @@ use super::{
     default_topic,
     first_start::{FirstStart, RESTARTING},
 };
-use crate::{
-    os::{atomic_file, clock::now},
-    servers::capabilities::StartStep,
-};
+use crate::capabilities::StartStep;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A leader has measured a new follower, and stored the result, within 15 seconds. A failover takes 30.

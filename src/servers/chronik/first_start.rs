@@ -16,7 +16,7 @@ use tokio::{
 };
 
 use super::admin_api::AdminApi;
-use crate::servers::{capabilities::StartStep, driver::PROBE_TIMEOUT};
+use crate::{capabilities::StartStep, driver::PROBE_TIMEOUT};
 
 const SNAPSHOT_EVERY: &str = "CHRONIK_CATALOG_SNAPSHOT_EVERY";
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -57,8 +57,10 @@ impl InSyncTracker {
 
 #[cfg(test)]
 mod tests {
+    use chronik_os::clock::now;
+
     use super::*;
-    use crate::{os::clock::now, servers::chronik::admin_api::ReplicaLag};
+    use crate::chronik::admin_api::ReplicaLag;
 
     #[test]
     fn follower_counts_after_it_has_caught_up_or_outlasted_the_grace_period() {

@@ -134,8 +134,9 @@ impl JoinWait {
 
 #[cfg(test)]
 mod tests {
+    use chronik_os::clock::now;
+
     use super::*;
-    use crate::os::clock::now;
 
     const ME: u16 = 3;
     const FAILOVER_SECONDS: u64 = 30;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::{Buf as _, BufMut as _};
 
-use crate::servers::client::{line_protocol::LineConnection, tls::TlsFiles, url::Url};
+use crate::client::{line_protocol::LineConnection, tls::TlsFiles, url::Url};
 
 const LIST_OFFSETS: i16 = 2;
 const API_VERSION: i16 = 1;

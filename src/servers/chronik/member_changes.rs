@@ -13,13 +13,13 @@ use super::{
     admin_api::{ADD, AdminApi, REMOVE, REQUEST_TIMEOUT},
     raft_config_comparison::{ChronikMemberView, ChronikMemberViews},
 };
-use crate::servers::{
+use crate::{
     driver::{Fault, MemberChange, ServerRequestError},
     kind::Kind,
 };
 
 /// Timeout for 2.10 to commit a membership change. With the request that precedes it, a change stays within the six
-/// seconds that [`Driver::change`](crate::servers::Driver::change) allows.
+/// seconds that [`Driver::change`](crate::Driver::change) allows.
 const COMMIT_TIMEOUT: Duration = Duration::from_millis(4_700);
 /// The same for a replicating version. It makes a change in several steps, and abandons it halfway if the client
 /// disconnects. A step takes milliseconds, or up to 30 seconds without a leader.

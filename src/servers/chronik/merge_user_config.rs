@@ -5,7 +5,7 @@ use std::path::Path;
 
 use toml::{Table, Value};
 
-use crate::servers::launch::{
+use crate::launch::{
     config_merge::ConfigMergeContext,
     error::ExecError,
     setting_origin::{Setting, config_error},

@@ -200,8 +200,10 @@ impl Copies {
 mod tests {
     use std::sync::Arc;
 
+    use chronik_os::clock::now;
+
     use super::*;
-    use crate::{os::clock::now, servers::chronik::admin_api::Status};
+    use crate::chronik::admin_api::Status;
 
     #[test]
     fn leader_holds_the_only_copy_and_any_gap_may_be_on_any_member() {

@@ -9,6 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use chronik_os::clock::now;
 use tokio::{sync::watch, task::JoinSet, time::timeout};
 
 use super::{
@@ -17,10 +18,7 @@ use super::{
     in_sync::InSyncTracker,
     versions::{Behaviour, ClusterRules},
 };
-use crate::{
-    os::clock::now,
-    servers::driver::{PROBE_TIMEOUT, ServerRequestError},
-};
+use crate::driver::{PROBE_TIMEOUT, ServerRequestError};
 
 /// How long a server may keep a view that the majority contradicts. An election takes two to four seconds.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);

@@ -10,6 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use chronik_os::clock::now;
 use chronik_rules::launch::{
     Obstacle,
     ObstacleKind::{Delayed, Refused},
@@ -28,16 +29,13 @@ use super::{
     versions::Version,
 };
 use crate::{
-    os::clock::now,
-    servers::{
-        capabilities::{ServerStart, StartGuard, StartStep},
-        driver::PROBE_TIMEOUT,
-        launch::{
-            data_dir::{FIRST_COPY_FILE, find_dir_setting},
-            wrapped_command::ServerCommandLine,
-        },
-        subprocess,
+    capabilities::{ServerStart, StartGuard, StartStep},
+    driver::PROBE_TIMEOUT,
+    launch::{
+        data_dir::{FIRST_COPY_FILE, find_dir_setting},
+        wrapped_command::ServerCommandLine,
     },
+    subprocess,
 };
 
 const UNCHECKED_VERSION: &str = "warning: cannot tell which Chronik this command starts, and 2.12 or later would lose \

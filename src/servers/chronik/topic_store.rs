@@ -19,6 +19,10 @@ use std::{
 };
 
 use chronik_core::escape::shown;
+use chronik_os::{
+    atomic_file::{self, sync_dir},
+    clock::{now, wall_time},
+};
 use chronik_rules::launch::{Obstacle, ObstacleKind};
 use futures_util::future::join_all;
 use tokio::time::sleep;
@@ -32,14 +36,8 @@ use super::{
     versions::Behaviour,
 };
 use crate::{
-    os::{
-        atomic_file::{self, sync_dir},
-        clock::{now, wall_time},
-    },
-    servers::{
-        driver::PROBE_TIMEOUT,
-        launch::data_dir::{ARCHIVE_DIR, create_dir_inheriting_owner, parent_dir},
-    },
+    driver::PROBE_TIMEOUT,
+    launch::data_dir::{ARCHIVE_DIR, create_dir_inheriting_owner, parent_dir},
 };
 
 /// The directory that has one subdirectory of messages for each topic.

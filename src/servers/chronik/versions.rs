@@ -250,7 +250,7 @@ mod tests {
 
     #[test]
     fn manual_prints_the_table() {
-        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/servers/chronik.md");
+        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/servers/chronik.md");
         let rows: Vec<String> = TABLE.iter().map(row).collect();
         let table = rows.join("\n");
         assert!(

@@ -4,6 +4,7 @@
 use std::{error::Error as _, io, time::Duration};
 
 use bytes::{Bytes, BytesMut};
+use chronik_os::clock::now;
 use chronik_providers::Host;
 use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use hyper::{
@@ -25,11 +26,8 @@ use super::{
     url::Url,
 };
 use crate::{
-    os::clock::now,
-    servers::{
-        admin_credential,
-        driver::{Fault, ServerRequestError},
-    },
+    admin_credential,
+    driver::{Fault, ServerRequestError},
 };
 
 type Sender = http1::SendRequest<Full<Bytes>>;

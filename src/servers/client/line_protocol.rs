@@ -15,7 +15,7 @@ use super::{
     tls::{self, TlsFiles},
     url::Url,
 };
-use crate::servers::driver::Fault;
+use crate::driver::Fault;
 
 /// Default read limit per connection: twice the size of a detailed list of a hundred servers.
 const MAX_BYTES: u64 = 512 << 10;

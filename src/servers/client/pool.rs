@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use chronik_os::clock::now;
 use futures_util::future::BoxFuture;
 use tokio::{
     sync::{oneshot, watch},
@@ -10,7 +11,7 @@ use tokio::{
 };
 
 use super::url::Url;
-use crate::{os::clock::now, servers::driver::Fault};
+use crate::driver::Fault;
 
 /// Age from which a connection is not used again. Only a new one shows a renewed or expired certificate, a changed DNS
 /// record or a new firewall rule, and the status must reflect a fault within 25 s.

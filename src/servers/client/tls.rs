@@ -15,7 +15,7 @@ use tokio::{
 };
 
 use super::url::Url;
-use crate::servers::driver::Fault;
+use crate::driver::Fault;
 
 /// Timeout for the extra connection with which [`diagnose`] checks for a TLS mismatch. It is short enough that a failed
 /// request and this check together fit into the two seconds allowed for probing a member.
@@ -95,7 +95,8 @@ pub(crate) async fn secured_with_alpn<S: AsyncRead + AsyncWrite + Unpin>(
 
 /// Performs the handshake of an endpoint check. Without `ca`, it accepts any certificate.
 #[cfg(feature = "tls")]
-pub(crate) async fn connect_for_check(
+#[doc(hidden)]
+pub async fn connect_for_check(
     stream: TcpStream,
     host: &str,
     ca: Option<&Path>,
@@ -116,7 +117,8 @@ pub(crate) async fn connect_for_check(
 
 /// Always fails in a build without TLS.
 #[cfg(not(feature = "tls"))]
-pub(crate) async fn connect_for_check(
+#[doc(hidden)]
+pub async fn connect_for_check(
     _: TcpStream,
     _: &str,
     _: Option<&Path>,

@@ -19,7 +19,7 @@ use super::{
     status::local_member::{METRICS, READ_TIMEOUT},
     status::status_from_metrics::Metrics,
 };
-use crate::servers::{
+use crate::{
     capabilities::{ManagedTls, PeerInspection, PeerSchemes, StartingMember},
     client::{http::Client, tls::TlsFiles, url::Url},
     driver::{Identity, ServerDataDirs, ServerMember, ServerRequestError},

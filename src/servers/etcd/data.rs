@@ -4,6 +4,6 @@ pub(super) mod cluster_id;
 pub(super) mod database;
 pub(super) mod log_tail;
 pub(super) mod stored_members;
-#[cfg(all(feature = "tls", feature = "backup"))]
+#[cfg(feature = "tls")]
 pub(crate) mod unused_data;
 pub(super) mod wal;

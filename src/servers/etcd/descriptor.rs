@@ -6,7 +6,7 @@ use super::{
     CLIENT, Etcd, PEER, backup::restore, backup::snapshots::EtcdSnapshots,
     capabilities::EtcdAccess, maintenance::defrag::EtcdDefrag, settings::merge_user_config,
 };
-use crate::servers::{
+use crate::{
     admin_credential,
     client::{http::Client, url::Url},
     descriptor::{
@@ -18,7 +18,7 @@ use crate::servers::{
     launch::built_in_template::{BuiltInTemplate, ClusterSettings},
 };
 
-pub(in crate::servers) static DESCRIPTOR: Descriptor<Url> = Descriptor {
+pub(crate) static DESCRIPTOR: Descriptor<Url> = Descriptor {
     properties: Properties {
         check_secret,
         is_fully_replicated: true,

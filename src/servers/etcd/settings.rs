@@ -1,6 +1,6 @@
 //! Reads and writes etcd's configuration.
 
 pub(super) mod merge_user_config;
-#[cfg(all(feature = "tls", feature = "backup"))]
+#[cfg(feature = "tls")]
 pub(crate) mod plain_settings;
 pub(super) mod yaml;

@@ -2,16 +2,15 @@
 
 use std::path::PathBuf;
 
+use chronik_os::spelling::{absolute_path, is_path};
+
 use super::{DEFAULT_SERVER_TIMEOUT, hooks_driver, programs::check, snapshots};
 use crate::{
-    os::spelling::{absolute_path, is_path},
-    servers::{
-        descriptor::{AddressSyntax, Capabilities, Descriptor, Properties},
-        kind::ServerKindProperties,
-    },
+    descriptor::{AddressSyntax, Capabilities, Descriptor, Properties},
+    kind::ServerKindProperties,
 };
 
-pub(in crate::servers) static DESCRIPTOR: Descriptor<PathBuf> = Descriptor {
+pub(crate) static DESCRIPTOR: Descriptor<PathBuf> = Descriptor {
     properties: Properties {
         is_status_optional: true,
         ..Properties::new(

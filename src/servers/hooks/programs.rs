@@ -17,7 +17,7 @@ use super::{
     contract::{ServerStatus, ServerStep, StepAction},
     status_link::now,
 };
-use crate::servers::{
+use crate::{
     error::{Fault, ServerRequestError},
     subprocess::{self, SubprocessError},
 };
@@ -82,7 +82,8 @@ fn check_executable(path: &Path) -> Result<(), String> {
 }
 
 /// Checks the programs that only `--backup` uses.
-pub(crate) fn check_snapshot_hooks(dir: &Path) -> Result<(), String> {
+#[doc(hidden)]
+pub fn check_snapshot_hooks(dir: &Path) -> Result<(), String> {
     for name in [SNAPSHOT, RESTORE, STORED_INDEX] {
         check_optional(&dir.join(name))?;
     }

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use tokio::process::Command;
 
 use super::programs::{MAX_OUTPUT_BYTES, Programs, RESTORE, SNAPSHOT, STORED_INDEX};
-use crate::servers::{
+use crate::{
     driver::{Identity, ServerDataDirs},
     launch::{data_archive::data_bytes, data_dir::has_data},
     snapshots::{DataPosition, RestoreJob, SnapshotStream, Snapshots, StoredPosition},

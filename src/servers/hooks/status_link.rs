@@ -11,7 +11,7 @@ use tokio::{
 };
 
 use super::contract::{ServerStatus, ServerStep};
-use crate::servers::{driver::SERVER_POLL_TIMEOUT, error::Fault};
+use crate::{driver::SERVER_POLL_TIMEOUT, error::Fault};
 
 /// The longest time for which a call is held. It exceeds the interval between polls.
 const MAX_HOLD: Duration = Duration::from_secs(3);
@@ -39,7 +39,8 @@ pub enum StatusRefused {
 
 /// The meeting point of the server's calls and the driver.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct StatusLink(watch::Sender<State>);
+#[doc(hidden)]
+pub struct StatusLink(watch::Sender<State>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -92,7 +93,7 @@ impl Drop for CallGuard<'_> {
 impl StatusLink {
     /// Takes a report, and returns when there is a step or the next report is due. `is_removed` is true if the local
     /// agent finds that the server has data but is not a member, as after a removal.
-    pub(crate) async fn report(
+    pub async fn report(
         &self,
         status: ServerStatus,
         is_removed: bool,
@@ -156,7 +157,7 @@ impl StatusLink {
     }
 
     /// Answers a report with `stop` at once.
-    pub(crate) fn stop(&self, status: &ServerStatus) -> ServerStep {
+    pub fn stop(&self, status: &ServerStatus) -> ServerStep {
         self.0.send_modify(|state| {
             state.connection = Connection::Closed;
             state.removed_since = None;
@@ -165,7 +166,7 @@ impl StatusLink {
     }
 
     /// Returns true if the server has abandoned its last call, or was told to stop.
-    pub(crate) fn is_closed(&self) -> bool {
+    pub fn is_closed(&self) -> bool {
         self.0.borrow().connection == Connection::Closed
     }
 
@@ -283,7 +284,7 @@ pub(super) fn now() -> Instant {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::servers::hooks::contract::{ReportedMember, StepAction};
+    use crate::hooks::contract::{ReportedMember, StepAction};
 
     const WITHIN: Duration = Duration::from_secs(3);
 

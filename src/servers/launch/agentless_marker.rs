@@ -5,11 +5,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use chronik_os::atomic_file;
 use chronik_rules::launch::unshared_writes::UnsupervisedRun;
 use serde::{Deserialize, Serialize};
 
 use super::data_dir::EJECTED_FILE;
-use crate::os::atomic_file;
 
 const VERSION: u32 = 2;
 /// The content that `exec` of releases 0.6.0 and 0.7.0 writes, which counts as version 1.
@@ -17,7 +17,7 @@ const LEGACY_CONTENT: &[u8] = b"ran without its agent\n";
 const MODE: u32 = 0o644;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Marker {
+pub enum Marker {
     Missing,
     /// The log's position decides whether the data stays.
     Run(UnsupervisedRun),
@@ -31,11 +31,11 @@ struct Stored {
     run: UnsupervisedRun,
 }
 
-pub(crate) fn path(dir: &Path) -> PathBuf {
+pub fn path(dir: &Path) -> PathBuf {
     dir.join(EJECTED_FILE)
 }
 
-pub(crate) fn read(dir: &Path) -> Marker {
+pub fn read(dir: &Path) -> Marker {
     let path = path(dir);
     if fs::symlink_metadata(&path).is_err() {
         return Marker::Missing;
@@ -49,11 +49,11 @@ pub(crate) fn read(dir: &Path) -> Marker {
 }
 
 /// Returns true for the marker that `exec` of an earlier release has written, as opposed to that of `eject`.
-pub(crate) fn is_legacy(dir: &Path) -> bool {
+pub fn is_legacy(dir: &Path) -> bool {
     fs::read(path(dir)).is_ok_and(|content| content == LEGACY_CONTENT)
 }
 
-pub(crate) fn write(dir: &Path, run: UnsupervisedRun) -> io::Result<()> {
+pub fn write(dir: &Path, run: UnsupervisedRun) -> io::Result<()> {
     let stored = Stored {
         version: VERSION,
         run,
@@ -62,7 +62,7 @@ pub(crate) fn write(dir: &Path, run: UnsupervisedRun) -> io::Result<()> {
 }
 
 /// Says why marked data stays in place, and how to give it up.
-pub(crate) fn refusal(dir: &Path) -> io::Error {
+pub fn refusal(dir: &Path) -> io::Error {
     io::Error::other(format!(
         "the server has run without its agent, and may have writes that the cluster lacks; to \
          keep those, see \"Split brain\" in runbook.md; to give them up, delete {}",
@@ -77,7 +77,7 @@ mod tests {
     #[test]
     fn version_2_loads_and_is_written_back_unchanged() {
         let golden = Path::new(env!("CARGO_MANIFEST_DIR"))
-            .join("tests/golden/state/auxiliary-files/agentless-2");
+            .join("../../tests/golden/state/auxiliary-files/agentless-2");
         let Marker::Run(run) = read(&golden) else {
             panic!("the marker is not read as a run");
         };

@@ -9,45 +9,45 @@ use super::{
 
 /// A template that is compiled into the agent and selected with `--template NAME` or by the agent's `--server`.
 #[derive(Debug)]
-pub(crate) struct BuiltInTemplate {
+pub struct BuiltInTemplate {
     /// The name in `--template`.
-    pub(crate) name: &'static str,
+    pub name: &'static str,
     /// The template's source.
-    pub(crate) text: &'static str,
+    pub text: &'static str,
     /// The default path of the rendered file, relative to the data directory; `None` if the template renders arguments.
-    pub(crate) output: Option<&'static str>,
+    pub output: Option<&'static str>,
     /// The possible names of the server's executable.
-    pub(crate) programs: &'static [&'static str],
+    pub programs: &'static [&'static str],
     pub(crate) cluster_settings: ClusterSettings,
     /// True if the server never modifies the file, so it is rendered again at every start.
-    pub(crate) is_always_rewritten: bool,
+    pub is_always_rewritten: bool,
     /// True if the server's configuration file must be rendered again to recover from quorum loss, even though the
     /// server has data. False if recovery is done by sending commands to the running server.
-    pub(crate) is_rewritten_on_recovery: bool,
+    pub is_rewritten_on_recovery: bool,
     /// True if the rendered file contains the server's credential.
-    pub(crate) holds_secret: bool,
+    pub holds_secret: bool,
     /// The names and templates of defaults for the server's environment variables. One that renders as empty is not
     /// set.
-    pub(crate) variables: &'static [(&'static str, &'static str)],
+    pub variables: &'static [(&'static str, &'static str)],
     /// The names and templates of further files to write to the data directory while the server has no data.
-    pub(crate) initial_files: &'static [(&'static str, &'static str)],
+    pub initial_files: &'static [(&'static str, &'static str)],
     /// The files that `configure` may write to the data directory, which do not count as server data.
-    pub(crate) merged_files: &'static [&'static str],
+    pub merged_files: &'static [&'static str],
     /// The template of the instructions for adding the server to its cluster manually.
-    pub(crate) join_instructions: Option<&'static str>,
+    pub join_instructions: Option<&'static str>,
     /// Sets defaults for template variables from the server's own configuration, before the template is rendered.
-    pub(crate) set_defaults: fn(
+    pub set_defaults: fn(
         &ServerCommandLine,
         &[RenderedConfigFile],
         &mut TemplateRenderer,
     ) -> Result<(), ExecError>,
     /// Merges the rendered template with the server's own configuration, and fails if they conflict.
-    pub(crate) configure: fn(&mut ConfigMergeContext<'_>) -> Result<(), ExecError>,
+    pub configure: fn(&mut ConfigMergeContext<'_>) -> Result<(), ExecError>,
     /// The function that reads the server's directories from its own configuration before the bootstrap decision is
     /// known; `None` if they cannot be read then.
-    pub(crate) read_directories: Option<ReadDirectories>,
+    pub read_directories: Option<ReadDirectories>,
     /// The function that chooses the data directory, if the template has a default one of its own.
-    pub(crate) choose_data_dir: Option<ChooseDataDir>,
+    pub choose_data_dir: Option<ChooseDataDir>,
 }
 
 /// How to recognise a server that is put into a cluster without the template.
@@ -69,16 +69,16 @@ type ChooseDataDir = fn(Option<PathBuf>, &Path, &[PathBuf]) -> (PathBuf, Option<
 
 /// The directories named by a server's own configuration.
 #[derive(Debug)]
-pub(crate) struct Directories {
-    pub(crate) data: Option<Setting>,
+pub struct Directories {
+    pub data: Option<Setting>,
     /// The directory of the write-ahead log, if it is kept separately.
-    pub(crate) log: Option<Setting>,
+    pub log: Option<Setting>,
 }
 
 impl BuiltInTemplate {
     /// Creates a template with the default rules: the rendered text is not merged with the server's own configuration,
     /// and the output file is not overwritten once the server has data, except to recover from quorum loss.
-    pub(crate) const fn new(name: &'static str, text: &'static str) -> Self {
+    pub const fn new(name: &'static str, text: &'static str) -> Self {
         Self {
             name,
             text,

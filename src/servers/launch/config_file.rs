@@ -16,19 +16,19 @@ use super::{
 };
 
 /// Size limit of a template or a server's configuration file. Large NATS files with preloaded accounts take a few MiB.
-pub(crate) const MAX_CONFIG_FILE_BYTES: usize = 8 << 20;
+pub const MAX_CONFIG_FILE_BYTES: usize = 8 << 20;
 
 /// A rendered configuration file that is waiting to be written.
 #[derive(Debug)]
-pub(crate) struct RenderedConfigFile {
-    pub(crate) path: PathBuf,
-    pub(crate) text: String,
+pub struct RenderedConfigFile {
+    pub path: PathBuf,
+    pub text: String,
     /// True if the file may contain secrets, so its permissions must be restricted.
-    pub(crate) is_private: bool,
+    pub is_private: bool,
 }
 
 impl RenderedConfigFile {
-    pub(crate) fn private(path: PathBuf, text: String) -> Self {
+    pub fn private(path: PathBuf, text: String) -> Self {
         Self {
             path,
             text,
@@ -38,7 +38,7 @@ impl RenderedConfigFile {
 
     /// Writes the file in place, because the path may be a mount point or a symlink. Syncs it to disk, because it may
     /// never be written again once the server has data.
-    pub(crate) fn write(&self) -> Result<(), ExecError> {
+    pub fn write(&self) -> Result<(), ExecError> {
         self.write_in_place()
             .map_err(map_file_error("cannot write", &self.path))
     }
@@ -113,7 +113,7 @@ pub(crate) fn read(path: &Path, pending: &[RenderedConfigFile]) -> Result<String
 
 /// Reads an `--output` file that `exec` wrote on an earlier start. Returns an empty string if the file is unreadable or
 /// too large. That is not an error, because the server may have changed the file since.
-pub(crate) fn read_previous(path: &Path) -> String {
+pub fn read_previous(path: &Path) -> String {
     String::from_utf8_lossy(&text::read_bytes(path, MAX_CONFIG_FILE_BYTES).unwrap_or_default())
         .into_owned()
 }
@@ -126,10 +126,7 @@ pub(crate) fn glob_files(pattern: &str) -> Vec<PathBuf> {
     paths.flatten().filter(|path| path.is_file()).collect()
 }
 
-pub(crate) fn map_file_error(
-    what: &'static str,
-    path: &Path,
-) -> impl FnOnce(io::Error) -> ExecError {
+pub fn map_file_error(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> ExecError {
     move |error| ExecError::File {
         what,
         path: path.to_owned(),

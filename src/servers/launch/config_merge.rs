@@ -12,18 +12,18 @@ use super::{
 
 /// The data directory whose state is reported to the agent.
 #[derive(Debug, Clone)]
-pub(crate) struct ReportedDataDir {
-    pub(crate) dir: PathBuf,
+pub struct ReportedDataDir {
+    pub dir: PathBuf,
     /// True if a driver reads the data at fixed paths, so the server must use exactly this directory. Otherwise a
     /// subdirectory is accepted too.
-    pub(crate) is_exact: bool,
+    pub is_exact: bool,
 }
 
 impl ReportedDataDir {
     /// Fails if the server's data directory `setting` points away from the directory that `exec` reports to the agent.
     /// The agent would then watch the wrong directory and not notice data loss. A value that a shell or a template has
     /// yet to expand cannot be checked, and passes.
-    pub(crate) fn check(&self, setting: &Setting) -> Result<(), ExecError> {
+    pub fn check(&self, setting: &Setting) -> Result<(), ExecError> {
         let used = resolve(&setting.value);
         let attested = resolve(&self.dir);
         let is_accepted_subdir = !self.is_exact && used.starts_with(&attested);
@@ -43,24 +43,24 @@ impl ReportedDataDir {
 }
 
 /// The working state for applying one built-in template. Nothing is written until all templates have been accepted.
-pub(crate) struct ConfigMergeContext<'a> {
-    pub(crate) launch: &'a mut ServerCommandLine,
-    pub(crate) renderer: &'a TemplateRenderer,
-    pub(crate) reported_dir: Option<&'a ReportedDataDir>,
-    pub(crate) has_data: bool,
+pub struct ConfigMergeContext<'a> {
+    pub launch: &'a mut ServerCommandLine,
+    pub renderer: &'a TemplateRenderer,
+    pub reported_dir: Option<&'a ReportedDataDir>,
+    pub has_data: bool,
     /// The path of the generated file; empty for etcd, whose template gives flags.
-    pub(crate) path: &'a Path,
+    pub path: &'a Path,
     /// The content of the generated file.
-    pub(crate) text: String,
+    pub text: String,
     /// True if the server now maintains the generated file, so `text` was read from that file and is not written back.
     /// Set it if the server uses another file instead.
-    pub(crate) is_kept: bool,
+    pub is_kept: bool,
     /// The other files to write.
-    pub(crate) files: &'a mut Vec<RenderedConfigFile>,
+    pub files: &'a mut Vec<RenderedConfigFile>,
     /// Messages for standard error.
-    pub(crate) notes: &'a mut Vec<String>,
+    pub notes: &'a mut Vec<String>,
     /// A doubtful setting, which `status` shows if the server then does not respond.
-    pub(crate) warning: &'a mut Option<String>,
+    pub warning: &'a mut Option<String>,
 }
 
 impl ConfigMergeContext<'_> {

@@ -16,15 +16,15 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use chronik_os::{
+    atomic_file::{self, sync_dir},
+    mounts,
+};
 use serde::{Deserialize, Serialize};
 
 use super::{
     agentless_marker::{self, Marker},
     data_dir::{ARCHIVE_DIR, create_dir_inheriting_owner, parent_dir},
-};
-use crate::os::{
-    atomic_file::{self, sync_dir},
-    mounts,
 };
 
 /// The file in the data directory's archive that lists the renames of an unfinished move.
@@ -38,7 +38,7 @@ const SPACE_PERCENT: u64 = 125;
 
 /// The files and directories that make up a server's data.
 #[derive(Debug)]
-pub(crate) struct DataEntries {
+pub struct DataEntries {
     /// The data directory.
     pub(super) dir: PathBuf,
     /// The entries to move, each with the directory in whose archive it goes.
@@ -56,7 +56,7 @@ struct Rename {
 
 impl DataEntries {
     /// Makes the generated configuration files move with the data, and takes them out of the `needed` paths.
-    pub(crate) fn include_configuration(&mut self, needed: &mut Vec<PathBuf>) {
+    pub fn include_configuration(&mut self, needed: &mut Vec<PathBuf>) {
         needed.retain(|path| !fs::canonicalize(path).is_ok_and(|path| self.copied.contains(&path)));
 
         for file in self.copied.drain(..) {
@@ -68,11 +68,7 @@ impl DataEntries {
     ///
     /// # Errors
     /// Fails with the reason why the data cannot be moved now. A move that has begun is left to [`finish_move`].
-    pub(crate) fn move_aside(
-        &self,
-        needed: &[PathBuf],
-        now: SystemTime,
-    ) -> io::Result<BTreeSet<PathBuf>> {
+    pub fn move_aside(&self, needed: &[PathBuf], now: SystemTime) -> io::Result<BTreeSet<PathBuf>> {
         let _lock = lock(&self.dir)?;
         let copies = self.begin(needed, now)?;
         replay_journal(&self.dir)?;
@@ -84,11 +80,7 @@ impl DataEntries {
     ///
     /// # Errors
     /// As for [`Self::move_aside`].
-    pub(crate) fn replace(
-        &self,
-        needed: &[PathBuf],
-        now: SystemTime,
-    ) -> io::Result<BTreeSet<PathBuf>> {
+    pub fn replace(&self, needed: &[PathBuf], now: SystemTime) -> io::Result<BTreeSet<PathBuf>> {
         let _lock = lock(&self.dir)?;
         self.check_replaceable(needed)?;
         let copies = self.write_journal(now)?;
@@ -97,14 +89,14 @@ impl DataEntries {
     }
 
     /// Returns true if there are only empty directories.
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.moved
             .iter()
             .all(|(_, entry)| list_files(entry).is_ok_and(|files| files.is_empty()))
     }
 
     /// Checks the preconditions of [`Self::replace`], and changes nothing.
-    pub(crate) fn check_replaceable(&self, needed: &[PathBuf]) -> io::Result<()> {
+    pub fn check_replaceable(&self, needed: &[PathBuf]) -> io::Result<()> {
         let space_percent = 0;
         self.check_movable(needed, space_percent)
     }
@@ -113,7 +105,7 @@ impl DataEntries {
     ///
     /// # Errors
     /// Fails with the reason why the data cannot be moved now.
-    pub(crate) fn check(&self, needed: &[PathBuf], now: SystemTime) -> io::Result<()> {
+    pub fn check(&self, needed: &[PathBuf], now: SystemTime) -> io::Result<()> {
         if journal_path(&self.dir).exists() || self.moved.is_empty() {
             return Err(io::Error::other("another process is moving it"));
         }
@@ -171,7 +163,7 @@ impl DataEntries {
     ///
     /// The data must not be marked as ejected, each entry must be movable by a rename within a writable directory, and
     /// none of the `needed` paths, which must stay usable, may be inside an entry.
-    pub(crate) fn check_paths(&self, needed: &[PathBuf]) -> io::Result<()> {
+    pub fn check_paths(&self, needed: &[PathBuf]) -> io::Result<()> {
         if agentless_marker::read(&self.dir) == Marker::Unconditional {
             return Err(agentless_marker::refusal(&self.dir));
         }
@@ -243,7 +235,7 @@ impl DataEntries {
 ///
 /// # Errors
 /// Fails if the move cannot be completed, in which case no server may start on `dir`.
-pub(crate) fn finish_move(dir: &Path) -> io::Result<bool> {
+pub fn finish_move(dir: &Path) -> io::Result<bool> {
     if let Err(error) = fs::symlink_metadata(journal_path(dir)) {
         // An archive that this user cannot read may hide a journal, so that is an error. There is no move to finish
         // only if the journal is known to be missing, or no archive can be seen at all.
@@ -323,7 +315,7 @@ fn move_time(entry: &fs::DirEntry) -> Option<SystemTime> {
 }
 
 /// Returns the path and the size in bytes of each copy that was moved aside in `dir`.
-pub(crate) fn copies(dir: &Path) -> impl Iterator<Item = (String, u64)> + use<> {
+pub fn copies(dir: &Path) -> impl Iterator<Item = (String, u64)> + use<> {
     let archive = std::path::absolute(dir.join(ARCHIVE_DIR)).and_then(fs::read_dir);
     let readable_entries = archive.into_iter().flatten().flatten();
 
@@ -337,7 +329,7 @@ pub(crate) fn copies(dir: &Path) -> impl Iterator<Item = (String, u64)> + use<> 
 }
 
 /// Returns the size of the data in `dir`, without the archive.
-pub(crate) fn data_bytes(dir: &Path) -> u64 {
+pub fn data_bytes(dir: &Path) -> u64 {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     entries
         .filter(|entry| entry.file_name() != ARCHIVE_DIR)

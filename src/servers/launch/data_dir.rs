@@ -15,13 +15,11 @@ use chronik_core::{
     node::{Endpoints, Epoch, NodeId},
     string_enum::StringEnum as _,
 };
+use chronik_os::atomic_file;
 use rand::RngExt as _;
 
 use super::{error::ExecError, template::sanitize_name};
-use crate::{
-    os::atomic_file,
-    servers::driver::{Driver, Identity, ServerDataDirs},
-};
+use crate::driver::{Driver, Identity, ServerDataDirs};
 
 /// The file that stores the server's id. It is in the data directory, so a server that loses its data gets a new
 /// identity.
@@ -38,13 +36,13 @@ const FAILED_START_WINDOW: Duration = Duration::from_secs(600);
 /// The directory that holds data that was moved aside, in one subdirectory for each move.
 pub(crate) const ARCHIVE_DIR: &str = ".chronik-old-data";
 /// The file from which a voter can restart without its agent.
-pub(crate) const RESUME_FILE: &str = ".chronik-resume.json";
+pub const RESUME_FILE: &str = ".chronik-resume.json";
 /// The voters that `exec` has seen in a newer cluster than this data's.
-pub(crate) const SUCCESSORS_FILE: &str = ".chronik-successors.json";
+pub const SUCCESSORS_FILE: &str = ".chronik-successors.json";
 /// Marks data that may have writes that no agent knows of: its server has run without an agent, as after `eject`.
-pub(crate) const EJECTED_FILE: &str = ".chronik-ejected";
+pub const EJECTED_FILE: &str = ".chronik-ejected";
 /// Marks the data of a new server that the others may take for a complete copy, although it is not.
-pub(crate) const FIRST_COPY_FILE: &str = ".chronik-first-copy";
+pub const FIRST_COPY_FILE: &str = ".chronik-first-copy";
 /// Directory entries that do not count as server data: the files of `exec`, and `lost+found` on a new file system.
 const IGNORED_ENTRIES: [&str; 14] = [
     FIRST_COPY_FILE,
@@ -65,25 +63,25 @@ const IGNORED_ENTRIES: [&str; 14] = [
 
 /// The server state found in a data directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct DataDirInspection {
+pub struct DataDirInspection {
     /// The server's id, read from the directory or newly generated if there was none.
-    pub(crate) server_id: String,
+    pub server_id: String,
     /// True if the directory contains server data.
-    pub(crate) has_state: bool,
+    pub has_state: bool,
     /// The server's own identifier for the cluster that the data belongs to, if a driver can read it.
-    pub(crate) group: Option<String>,
+    pub group: Option<String>,
     /// The start counter, or the position of the last log entry if a driver reads the data; `None` if there is none.
-    pub(crate) starts: Option<u64>,
+    pub starts: Option<u64>,
     /// The cluster id in the server's previous configuration, if the data depends on it. It only guides `bootstrap
     /// adopt`, because a configuration file does not prove whose data this is.
-    pub(crate) configured_cluster: Option<ClusterId>,
+    pub configured_cluster: Option<ClusterId>,
     /// True if the server has written nothing since its last start.
-    pub(crate) unwritten: bool,
+    pub unwritten: bool,
 }
 
 /// A server's data directory, and the method used to inspect it.
 #[derive(Debug)]
-pub(crate) enum DataDir {
+pub enum DataDir {
     /// A directory in which `exec` keeps its own files for the server's id and start counter.
     Generic {
         /// The path of the data directory.
@@ -113,11 +111,7 @@ pub(crate) enum DataDir {
 impl DataDir {
     /// Creates a data directory that `driver` inspects. `agent` is the local node id, which becomes part of the
     /// placeholder server id.
-    pub(crate) fn driver_inspected(
-        driver: Box<dyn Driver>,
-        dirs: ServerDataDirs,
-        agent: NodeId,
-    ) -> Self {
+    pub fn driver_inspected(driver: Box<dyn Driver>, dirs: ServerDataDirs, agent: NodeId) -> Self {
         // `first_filled` is the fixed directory that the server writes to first. If that is not empty or cannot be
         // read, a random stamp makes the id new.
         let stamp = empty_dir_stamp(&driver.first_filled(&dirs)).unwrap_or_else(|_| new_id());
@@ -131,7 +125,7 @@ impl DataDir {
 
     /// Creates a data directory for a server whose data no driver can read. `generated` lists the files that `exec`
     /// generates, and `name` is the agent's name.
-    pub(crate) fn generic(
+    pub fn generic(
         driver: Option<Box<dyn Driver>>,
         dir: &Path,
         generated: &[PathBuf],
@@ -150,7 +144,7 @@ impl DataDir {
 
     /// Inspects the directory and returns the server's id and data state. A generic directory and its id file are
     /// created if they are missing.
-    pub(crate) fn inspect(&self) -> Result<DataDirInspection, ExecError> {
+    pub fn inspect(&self) -> Result<DataDirInspection, ExecError> {
         match self {
             Self::Generic {
                 dir,
@@ -204,7 +198,7 @@ impl DataDir {
     }
 
     /// Returns the cluster and the member that the data names, if a driver can read them.
-    pub(crate) fn identity(&self) -> Option<Identity> {
+    pub fn identity(&self) -> Option<Identity> {
         if let Self::DriverInspected { driver, dirs, .. } = self {
             driver.look(dirs).ok()?
         } else {
@@ -213,7 +207,7 @@ impl DataDir {
     }
 
     /// Returns true if the server's id is its name, and it has data although `exec` has never started it.
-    pub(crate) fn is_named_by_operator(&self) -> bool {
+    pub fn is_named_by_operator(&self) -> bool {
         let Self::Generic {
             dir,
             generated,
@@ -229,7 +223,7 @@ impl DataDir {
     }
 
     /// Stores the id of a server whose data does not identify it.
-    pub(crate) fn set_server_id(&self, id: &str) -> Result<(), ExecError> {
+    pub fn set_server_id(&self, id: &str) -> Result<(), ExecError> {
         let Self::Generic { dir, .. } = self else {
             return Ok(());
         };
@@ -242,7 +236,7 @@ impl DataDir {
     }
 
     /// Returns true if this kind of server rejoins the cluster just by starting, even after it was removed.
-    pub(crate) fn rejoins_on_start(&self) -> bool {
+    pub fn rejoins_on_start(&self) -> bool {
         let Self::Generic {
             driver: Some(driver),
             ..
@@ -255,7 +249,7 @@ impl DataDir {
 
     /// Asks the driver whether a server without data may start now. Returns the reason why it must wait, or `None` if
     /// it may start. `others` are the endpoints of the servers that should already be running.
-    pub(crate) async fn unmet_precondition(&self, others: &[Endpoints]) -> Option<String> {
+    pub async fn unmet_precondition(&self, others: &[Endpoints]) -> Option<String> {
         match self {
             Self::Generic {
                 driver: Some(driver),
@@ -266,7 +260,7 @@ impl DataDir {
     }
 
     /// Asks the driver for a reason why `command` must not yet start a server that may have run before.
-    pub(crate) async fn restart_blocker(
+    pub async fn restart_blocker(
         &self,
         command: &[OsString],
         voters: &[Endpoints],
@@ -284,7 +278,7 @@ impl DataDir {
 
     /// Returns the configuration files that need updated peer addresses, each with its new content. `voters` maps each
     /// voter's member number (such as ZooKeeper's `myid`) to its current endpoints.
-    pub(crate) fn updated_peer_configs(
+    pub fn updated_peer_configs(
         &self,
         configuration: &[PathBuf],
         voters: &BTreeMap<u16, Endpoints>,
@@ -298,7 +292,7 @@ impl DataDir {
     /// Inspects the data directory one last time, immediately before the server starts. If `exec` keeps a start counter
     /// file in the directory, also increments it. The counter lets the agent detect data that was restored from a
     /// backup.
-    pub(crate) fn record_start(&self) -> Result<DataDirInspection, ExecError> {
+    pub fn record_start(&self) -> Result<DataDirInspection, ExecError> {
         let Self::Generic { dir, .. } = self else {
             let mut inspection = self.inspect()?;
             // A server without data has a placeholder id from `exec`, so this is the first start under that id.
@@ -327,7 +321,7 @@ fn cannot_use(dir: &Path, error: io::Error) -> ExecError {
 
 /// Returns the directory given for the setting `what`, such as `data_dir`. Looks in the `--set` values, then for
 /// arguments such as `--data-dir DIR` or `data_dir=DIR`. Ignores a value that is still an unrendered template.
-pub(crate) fn find_dir_setting(
+pub fn find_dir_setting(
     command: &[OsString],
     set: &[(String, String)],
     what: &str,
@@ -506,7 +500,7 @@ fn is_unwritten(dir: &Path) -> io::Result<bool> {
     clippy::disallowed_methods,
     reason = "`exec` is outside the deterministic core"
 )]
-pub(crate) fn unix_ms() -> u64 {
+pub fn unix_ms() -> u64 {
     let since = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default();

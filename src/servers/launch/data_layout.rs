@@ -9,14 +9,14 @@ use super::{
     data_archive::DataEntries,
     data_dir::{ARCHIVE_DIR, DataDir, is_named_after, parent_dir},
 };
-use crate::servers::driver::{Driver, ServerDataDirs};
+use crate::driver::{Driver, ServerDataDirs};
 
 impl DataDir {
     /// Lists the server's data. `generated` holds the configuration files that `exec` writes, which stay in place.
     ///
     /// If a driver reads the data, only the entries that it knows and those derived from a generated file are listed.
     /// Otherwise everything else counts as data, except the archive directory and `lost+found`.
-    pub(crate) fn entries(&self, generated: &[PathBuf]) -> io::Result<DataEntries> {
+    pub fn entries(&self, generated: &[PathBuf]) -> io::Result<DataEntries> {
         let dir = match self {
             Self::Generic { dir, .. } => dir,
             Self::DriverInspected { dirs, .. } => &dirs.dir,

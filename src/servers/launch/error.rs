@@ -3,7 +3,7 @@
 use std::{ffi::OsString, io, path::PathBuf};
 
 use super::template::TemplateError;
-use crate::servers::{driver::DataError, error::ServerRequestError};
+use crate::{driver::DataError, error::ServerRequestError};
 
 /// An error that prevents `exec` from starting the server.
 #[derive(Debug, thiserror::Error)]

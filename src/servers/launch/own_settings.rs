@@ -14,7 +14,7 @@ const MAX_DEPTH: u32 = 4;
 ///
 /// Returns false in case of doubt: if the command may not run the server, may name a configuration file inside a
 /// container, or seems to take the members from the agent.
-pub(crate) fn are_missing(launch: &ServerCommandLine, template: &BuiltInTemplate) -> bool {
+pub fn are_missing(launch: &ServerCommandLine, template: &BuiltInTemplate) -> bool {
     if !launch.runs_server() {
         return false;
     }

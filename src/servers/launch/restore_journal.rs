@@ -5,11 +5,12 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use chronik_os::atomic_file;
 use chronik_rules::disaster_recovery::Staged;
 use serde::{Deserialize, Serialize};
 
 use super::data_dir::{ARCHIVE_DIR, create_dir_inheriting_owner};
-use crate::{os::atomic_file, servers::staging::Staging};
+use crate::staging::Staging;
 
 const FILE: &str = "restore.json";
 const DOWNLOAD: &str = "download";
@@ -17,15 +18,15 @@ const MODE: u32 = 0o600;
 const VERSION: u32 = 1;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct RestoreJournal {
+pub struct RestoreJournal {
     version: u32,
-    pub(crate) staged: Staged,
+    pub staged: Staged,
     /// True once the old data is out of the way. Whatever is in the data directory is then part of the new cluster.
-    pub(crate) is_moved: bool,
+    pub is_moved: bool,
 }
 
 impl RestoreJournal {
-    pub(crate) fn new(staged: Staged) -> Self {
+    pub fn new(staged: Staged) -> Self {
         Self {
             version: VERSION,
             staged,
@@ -33,7 +34,7 @@ impl RestoreJournal {
         }
     }
 
-    pub(crate) fn read(dir: &Path) -> io::Result<Option<Self>> {
+    pub fn read(dir: &Path) -> io::Result<Option<Self>> {
         let path = dir.join(ARCHIVE_DIR).join(FILE);
         if !path.exists() {
             return Ok(None);
@@ -47,7 +48,7 @@ impl RestoreJournal {
         }
     }
 
-    pub(crate) fn write(&self, dir: &Path) -> io::Result<()> {
+    pub fn write(&self, dir: &Path) -> io::Result<()> {
         atomic_file::replace(
             &dir.join(ARCHIVE_DIR).join(FILE),
             &serde_json::to_vec(self)?,
@@ -56,7 +57,7 @@ impl RestoreJournal {
     }
 
     /// Removes the journal, and then any downloaded, staged or exported copy.
-    pub(crate) fn clear(dir: &Path) -> io::Result<()> {
+    pub fn clear(dir: &Path) -> io::Result<()> {
         let archive = dir.join(ARCHIVE_DIR);
         for name in [FILE, DOWNLOAD] {
             let path = archive.join(name);
@@ -78,7 +79,7 @@ impl RestoreJournal {
 }
 
 /// Returns the path for a downloaded backup, whose directory exists.
-pub(crate) fn download_path(dir: &Path) -> io::Result<PathBuf> {
+pub fn download_path(dir: &Path) -> io::Result<PathBuf> {
     create_dir_inheriting_owner(&dir.join(ARCHIVE_DIR))?;
     Ok(dir.join(ARCHIVE_DIR).join(DOWNLOAD))
 }

@@ -10,10 +10,10 @@ use super::error::ExecError;
 
 /// A value from a flag, an environment variable or a configuration file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Setting {
+pub struct Setting {
     /// The name as the user would search for it: `--name`, `ETCD_NAME` or `name in FILE`.
     pub(crate) origin: String,
-    pub(crate) value: String,
+    pub value: String,
 }
 
 impl Setting {
@@ -32,7 +32,7 @@ impl Setting {
     }
 
     /// Returns the value as a path, unless a shell or a template has yet to expand it.
-    pub(crate) fn into_path(self) -> Option<PathBuf> {
+    pub fn into_path(self) -> Option<PathBuf> {
         self.is_literal().then(|| self.value.into())
     }
 
@@ -112,13 +112,13 @@ impl fmt::Display for Setting {
 }
 
 /// Builds a configuration error from a cause and a fix. It results in exit code 64.
-pub(crate) fn config_error(cause: impl fmt::Display, fix: &str) -> ExecError {
+pub fn config_error(cause: impl fmt::Display, fix: &str) -> ExecError {
     // The public variant holds a static string, and the process exits after printing it.
     ExecError::Usage(format!("cannot start the server: {cause}; {fix}").leak())
 }
 
 /// Returns the absolute path with symlinks and `..` resolved. The path need not exist.
-pub(crate) fn resolve(path: impl AsRef<Path>) -> PathBuf {
+pub fn resolve(path: impl AsRef<Path>) -> PathBuf {
     let mut resolved = std::env::current_dir().unwrap_or_default();
     for part in path.as_ref().components() {
         if part == Component::ParentDir {
@@ -132,11 +132,11 @@ pub(crate) fn resolve(path: impl AsRef<Path>) -> PathBuf {
 }
 
 /// Splits `[HOST:]PORT` into host and port.
-pub(crate) fn split_address(address: &str) -> (&str, &str) {
+pub fn split_address(address: &str) -> (&str, &str) {
     address.rsplit_once(':').unwrap_or(("", address))
 }
 
-pub(crate) fn is_loopback(host: &str) -> bool {
+pub fn is_loopback(host: &str) -> bool {
     host == "localhost"
         || host
             .trim_matches(['[', ']'])

@@ -51,7 +51,7 @@ pub enum TemplateError {
 
 /// A template renderer, with variables taken from the bootstrap decision.
 #[derive(Debug, Clone)]
-pub(crate) struct TemplateRenderer {
+pub struct TemplateRenderer {
     environment: Environment<'static>,
     values: Map<String, Json>,
     unsafe_texts: UnsafeTexts,
@@ -68,7 +68,7 @@ pub(crate) struct TemplateRenderer {
 impl TemplateRenderer {
     /// Creates a renderer whose variables are the `/v1/bootstrap` response, the `/v1/self` response as `node`, and the
     /// `--set` values.
-    pub(crate) fn new(bootstrap: Json, node: Json, set: &[(String, String)]) -> Self {
+    pub fn new(bootstrap: Json, node: Json, set: &[(String, String)]) -> Self {
         let decision = bootstrap["decision"]
             .as_str()
             .unwrap_or_default()
@@ -121,7 +121,7 @@ impl TemplateRenderer {
     }
 
     /// Defines a template variable, even if the user has set it.
-    pub(crate) fn set(&mut self, key: &str, value: Json) {
+    pub fn set(&mut self, key: &str, value: Json) {
         self.values.insert(key.to_owned(), value);
     }
 
@@ -141,17 +141,17 @@ impl TemplateRenderer {
     }
 
     /// Returns true if the decision is `join` and the local server has not been added to the cluster yet.
-    pub(crate) fn needs_admission(&self) -> bool {
+    pub fn needs_admission(&self) -> bool {
         self.decision == "join" && !self.is_member
     }
 
     /// Returns true if the local server is recovering from quorum loss as the cluster's only member.
-    pub(crate) fn is_recovering(&self) -> bool {
+    pub fn is_recovering(&self) -> bool {
         self.is_recovering
     }
 
     /// Renders the template `text`. `place` names its origin in error messages.
-    pub(crate) fn render(&self, place: &str, text: &str) -> Result<String, TemplateError> {
+    pub fn render(&self, place: &str, text: &str) -> Result<String, TemplateError> {
         let rendered = self
             .environment
             .render_str(text, Value::from(Serde(&self.values)))
@@ -211,7 +211,7 @@ impl TemplateRenderer {
 }
 
 /// Returns the variables that the template `text` reads without defining them.
-pub(crate) fn variables(text: &str) -> BTreeSet<String> {
+pub fn variables(text: &str) -> BTreeSet<String> {
     match Environment::new().template_from_str(text) {
         Ok(template) => template.undeclared_variables(false).into_iter().collect(),
         Err(_) => BTreeSet::new(),
@@ -379,7 +379,7 @@ fn label(server: &Value) -> Result<String, Error> {
 }
 
 /// Sanitises a name for use in a `NAME=URL,…` list by replacing special characters with `-`.
-pub(crate) fn sanitize_name(name: &str) -> String {
+pub fn sanitize_name(name: &str) -> String {
     let keep = |char: char| {
         if char.is_ascii_alphanumeric() || "-_.".contains(char) {
             char

@@ -33,15 +33,15 @@ const MAX_SCRIPT_BYTES: u64 = 64 * 1024;
 
 /// A command that is about to be started.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct ServerCommandLine {
-    pub(crate) argv: Vec<OsString>,
-    pub(crate) env: BTreeMap<OsString, OsString>,
+pub struct ServerCommandLine {
+    pub argv: Vec<OsString>,
+    pub env: BTreeMap<OsString, OsString>,
     /// The names of the server's executable. A final `*` stands for any suffix.
-    pub(crate) programs: &'static [&'static str],
+    pub programs: &'static [&'static str],
 }
 
 impl ServerCommandLine {
-    pub(crate) fn into_command(self) -> Command {
+    pub fn into_command(self) -> Command {
         let mut words = self.argv.into_iter();
         let mut command = Command::new(words.next().unwrap_or_default());
         command.args(words).env_clear().envs(self.env);
@@ -49,7 +49,7 @@ impl ServerCommandLine {
     }
 
     /// Returns true if the command line names the server's executable, not just a wrapper.
-    pub(crate) fn names_server(&self) -> bool {
+    pub fn names_server(&self) -> bool {
         self.program_index(&self.expanded_argv()).is_some()
     }
 
@@ -78,7 +78,7 @@ impl ServerCommandLine {
         self.names_server() && self.inline_script().is_none() && !self.is_in_container()
     }
 
-    pub(crate) fn is_in_container(&self) -> bool {
+    pub fn is_in_container(&self) -> bool {
         self.expanded_argv()
             .iter()
             .take_while(|word| !self.is_program(word))
@@ -125,7 +125,7 @@ impl ServerCommandLine {
     }
 
     /// Returns a non-empty environment variable, whether inherited or set as in `env NAME=VALUE server`.
-    pub(crate) fn variable(&self, name: &str) -> Option<Setting> {
+    pub fn variable(&self, name: &str) -> Option<Setting> {
         let prefix = format!("{name}=");
         let wrapper = self.wrapper();
         let last_assigned = wrapper

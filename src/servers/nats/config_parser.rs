@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, iter::Peekable, path::Path, vec};
 
-use crate::servers::launch::{
+use crate::launch::{
     config_merge::ConfigMergeContext,
     error::ExecError,
     setting_origin::{Setting, config_error},

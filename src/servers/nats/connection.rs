@@ -13,7 +13,7 @@ use super::{
     handshake::{Dialer, ServerInfo},
     nkey_auth::User,
 };
-use crate::servers::{client::line_protocol::LineConnection, driver::Fault};
+use crate::{client::line_protocol::LineConnection, driver::Fault};
 
 /// Timeout for the handshake and for each request.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_millis(1_200);

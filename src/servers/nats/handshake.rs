@@ -12,7 +12,7 @@ use std::{
 use serde::Deserialize;
 use tokio::time::{sleep, timeout};
 
-use crate::servers::{
+use crate::{
     client::{line_protocol::LineConnection, tls::TlsFiles, url::Url},
     driver::Fault,
 };

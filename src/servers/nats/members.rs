@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
 
-use crate::servers::driver::ServerMember;
+use crate::driver::ServerMember;
 
 /// Prefix for a member that the leader knows only by its peer id.
 pub(super) const PEER_ID_PREFIX: &str = "peer:";

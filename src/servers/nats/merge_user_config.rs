@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use super::config_parser::NatsConfigOutline;
-use crate::servers::{
+use crate::{
     launch::{
         config_file::{RenderedConfigFile, read_previous},
         config_merge::ConfigMergeContext,

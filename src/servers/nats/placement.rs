@@ -19,7 +19,7 @@ use super::{
     replication_check::{AssetName, Inventory},
     stream_names::{self, KnownStreams, WATCHED},
 };
-use crate::servers::driver::{Fault, ServerPollResult};
+use crate::driver::{Fault, ServerPollResult};
 
 /// How long followers get to reach the position that their leader reported. It allows for several round trips and a
 /// disk write.

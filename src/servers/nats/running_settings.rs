@@ -6,7 +6,7 @@ use chronik_core::node::Endpoints;
 use serde_json::{Value, json};
 
 use super::connection::{Connection, Reply};
-use crate::servers::{
+use crate::{
     driver::Fault,
     kind::Kind,
     running_settings::{RunningSettings, SERVER_NAME, check_port},

@@ -13,7 +13,7 @@ use super::{
     handshake::Dialer,
     replication_check::AssetName,
 };
-use crate::servers::driver::Fault;
+use crate::driver::Fault;
 
 /// The account of all clients if no other is defined.
 const GLOBAL_ACCOUNT: &str = "$G";

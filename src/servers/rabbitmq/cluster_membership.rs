@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde::Deserialize;
 
 use super::erlang_eval::Node;
-use crate::servers::driver::Fault;
+use crate::driver::Fault;
 
 /// A RabbitMQ node's view of its cluster, as returned by status.erl. `members` and `running` are empty while the node
 /// is starting, stopping or paused.

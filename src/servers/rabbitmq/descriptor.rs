@@ -1,14 +1,14 @@
 //! Registers RabbitMQ: its `--server` address, default ports, driver and template.
 
 use super::{RabbitMq, merge_user_config};
-use crate::servers::{
+use crate::{
     client::url::{Schemes, Url},
     descriptor::{AddressSyntax, Capabilities, Descriptor, Properties},
     kind::{DefaultEndpoint, ServerKindProperties},
     launch::built_in_template::{BuiltInTemplate, ClusterSettings},
 };
 
-pub(in crate::servers) static DESCRIPTOR: Descriptor<Url> = Descriptor {
+pub(crate) static DESCRIPTOR: Descriptor<Url> = Descriptor {
     properties: Properties {
         templates: &[TEMPLATE],
         ..Properties::new("rabbitmq", "RabbitMQ 3.10 or later", FACTS)

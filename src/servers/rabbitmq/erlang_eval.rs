@@ -13,7 +13,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::erlang_handshake::{self, Stream};
-use crate::servers::{
+use crate::{
     client::{tls::TlsFiles, url::Url},
     driver::Fault,
 };

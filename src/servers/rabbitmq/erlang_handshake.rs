@@ -18,7 +18,7 @@ use tokio::{
     net::TcpStream,
 };
 
-use crate::servers::{
+use crate::{
     client::{
         http::unreachable,
         tls::{self, TlsFiles},

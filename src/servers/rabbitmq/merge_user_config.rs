@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::servers::launch::{
+use crate::launch::{
     config_file::glob_files,
     config_merge::ConfigMergeContext,
     error::ExecError,

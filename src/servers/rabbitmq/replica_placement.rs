@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::erlang_eval::Node;
-use crate::servers::driver::Fault;
+use crate::driver::Fault;
 
 /// The replicas of RabbitMQ's queues and streams, as returned by inventory.erl.
 #[derive(Debug, Deserialize)]

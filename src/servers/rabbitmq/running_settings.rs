@@ -3,7 +3,7 @@
 use chronik_core::node::Endpoints;
 
 use super::erlang_eval::Node;
-use crate::servers::{
+use crate::{
     driver::Fault,
     kind::Kind,
     running_settings::{RunningSettings, check_port},

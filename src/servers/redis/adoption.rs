@@ -3,9 +3,7 @@
 use futures_util::future::try_join_all;
 
 use super::{client::RedisClient, replies::SentinelView};
-use crate::servers::{
-    client::tls::TlsFiles, driver::ServerRequestError, running_settings::RunningSettings,
-};
+use crate::{client::tls::TlsFiles, driver::ServerRequestError, running_settings::RunningSettings};
 
 /// The server settings that decide which data a member can hold and keeps.
 pub(super) const SERVER_SETTINGS: [&str; 5] = [

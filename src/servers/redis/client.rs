@@ -7,7 +7,7 @@ use chronik_providers::Address;
 use tokio::time::timeout;
 
 use super::replies::{self, Info, MonitorSettings, SentinelState, SentinelView, split};
-use crate::servers::{
+use crate::{
     admin_credential,
     client::{
         line_protocol::LineConnection,

@@ -6,14 +6,14 @@ use super::{
     merge_user_config,
     roster::{SENTINEL, SERVER},
 };
-use crate::servers::{
+use crate::{
     client::url::{Schemes, Url},
     descriptor::{AddressSyntax, Capabilities, Descriptor, Properties},
     kind::{Recovery, ServerKindProperties},
     launch::built_in_template::{BuiltInTemplate, ClusterSettings},
 };
 
-pub(in crate::servers) static DESCRIPTOR: Descriptor<Url> = Descriptor {
+pub(crate) static DESCRIPTOR: Descriptor<Url> = Descriptor {
     properties: Properties {
         check_secret: |path| Login::read(path).map(drop),
         templates: &[SERVER_TEMPLATE, SENTINEL_TEMPLATE],

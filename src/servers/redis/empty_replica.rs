@@ -4,7 +4,7 @@
 //! any agent can end it. A priority other than the default is left alone, because nothing would remember it.
 
 use super::{client::RedisClient, replies::Info};
-use crate::servers::driver::ServerRequestError;
+use crate::driver::ServerRequestError;
 
 const DEFAULT_PRIORITY: u32 = 100;
 

@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use super::adoption::SERVER_SETTINGS;
-use crate::servers::launch::{
+use crate::launch::{
     config_file::{RenderedConfigFile, glob_files},
     config_merge::ConfigMergeContext,
     error::ExecError,

@@ -11,7 +11,7 @@ use super::{
     replication_check::{POLL_INTERVAL, lagging_replica},
     replies::{SentinelView, split},
 };
-use crate::servers::driver::{Fault, ServerRequestError};
+use crate::driver::{Fault, ServerRequestError};
 
 /// The duration of the `CLIENT PAUSE` that blocks writes during a planned failover. The agent normally ends the pause
 /// sooner, so this matters only if the agent dies.

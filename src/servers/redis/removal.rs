@@ -5,7 +5,7 @@ use super::{
     replies::{SentinelView, split},
     roster::Roster,
 };
-use crate::servers::driver::{Fault, ServerRequestError};
+use crate::driver::{Fault, ServerRequestError};
 
 /// Shuts down the replica `member` if it is running, and detaches it from the local `master`.
 ///

@@ -9,7 +9,7 @@ use super::{
     client::RedisClient,
     replies::{Info, SentinelView},
 };
-use crate::servers::driver::ServerRequestError;
+use crate::driver::ServerRequestError;
 
 /// Timeout for a replica that responds to reach the master's replication offset.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(1_750);

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, str::FromStr};
 
-use crate::servers::{client::url, driver::Fault};
+use crate::{client::url, driver::Fault};
 
 /// Maximum lag at which a replica still counts as streaming. Replicas acknowledge every second, and the lag is in whole
 /// seconds.

@@ -11,7 +11,7 @@ use chronik_core::node::Endpoints;
 use futures_util::future::join_all;
 
 use super::{client::RedisClient, merge_user_config::MERGED_MARKER, replies::Info, roster::SERVER};
-use crate::servers::{
+use crate::{
     driver::Fault,
     launch::config_file::{glob_files, read_previous},
 };

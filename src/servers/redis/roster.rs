@@ -12,7 +12,7 @@ use chronik_core::{
 };
 
 use super::replies::{Info, Instance, Replica, SentinelView, split};
-use crate::servers::kind::DefaultEndpoint;
+use crate::kind::DefaultEndpoint;
 
 pub(super) const SERVER: DefaultEndpoint = DefaultEndpoint {
     names: &["redis"],

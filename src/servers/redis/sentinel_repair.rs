@@ -14,7 +14,7 @@ use super::{
     replies::{SentinelState, split},
     survey::{Defect, Survey, SurveyedHost},
 };
-use crate::servers::driver::ServerRequestError;
+use crate::driver::ServerRequestError;
 
 /// A quorum that is never reached. A Sentinel with it votes for others, but starts no failover itself.
 const VOTE_ONLY_QUORUM: &str = "1000";

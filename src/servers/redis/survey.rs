@@ -12,7 +12,7 @@ use super::{
     replies::{Info, Instance, SentinelState, SentinelView, split},
     roster::Roster,
 };
-use crate::servers::driver::{Fault, ServerPollResult, ServerRequestError};
+use crate::driver::{Fault, ServerPollResult, ServerRequestError};
 
 /// The state of the cluster at one time.
 pub(super) struct Survey {

@@ -1,7 +1,7 @@
 //! Checks whether the local master would accept a write.
 
 use super::client::RedisClient;
-use crate::servers::{
+use crate::{
     driver::{Fault, ServerPollResult},
     health_check_results::WriteCheck,
 };

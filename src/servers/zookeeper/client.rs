@@ -2,7 +2,7 @@
 
 use std::{fmt, time::Duration};
 
-use crate::servers::{
+use crate::{
     client::{
         line_protocol::LineConnection,
         tls::{self, TlsFiles},

@@ -10,7 +10,7 @@ use std::{
 use chronik_providers::text;
 
 use super::members::Server;
-use crate::servers::driver::{DataError, Identity};
+use crate::driver::{DataError, Identity};
 
 /// Size limit of ZooKeeper's text files, as for all server configuration.
 const FILE_LIMIT: usize = 8 << 20;

@@ -6,14 +6,14 @@ use super::{
     members::{CLIENT, ELECTION, PEER},
     merge_user_config,
 };
-use crate::servers::{
+use crate::{
     client::url::Url,
     descriptor::{AddressSyntax, Capabilities, Descriptor, Properties},
     kind::{LogDirSettings, Recovery, ServerKindProperties},
     launch::built_in_template::{BuiltInTemplate, ClusterSettings},
 };
 
-pub(in crate::servers) static DESCRIPTOR: Descriptor<Url> = Descriptor {
+pub(crate) static DESCRIPTOR: Descriptor<Url> = Descriptor {
     properties: Properties {
         is_fully_replicated: true,
         templates: &[TEMPLATE],

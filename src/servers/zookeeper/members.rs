@@ -6,7 +6,7 @@ use std::{fmt, str::FromStr};
 use chronik_core::node::Endpoints;
 use chronik_providers::{Address, Host};
 
-use crate::servers::{
+use crate::{
     client::url::authority, driver::ServerMember, kind::DefaultEndpoint,
     running_settings::check_port,
 };

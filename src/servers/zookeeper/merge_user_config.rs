@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::servers::launch::{
+use crate::launch::{
     config_merge::ConfigMergeContext,
     error::ExecError,
     setting_origin::{Setting, config_error},

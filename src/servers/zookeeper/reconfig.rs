@@ -2,7 +2,7 @@
 //! of big-endian fields).
 
 use super::client::ZooKeeperClient;
-use crate::servers::{
+use crate::{
     client::line_protocol::LineConnection,
     driver::{Fault, ServerRequestError},
 };

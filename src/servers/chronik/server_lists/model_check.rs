@@ -14,14 +14,13 @@ use std::{
     time::{Duration, Instant},
 };
 
+use chronik_os::clock::now;
+
 use super::{List, Servers};
-use crate::{
-    os::clock::now,
-    servers::chronik::{
-        admin_api::{Partition, Status},
-        default_topic::{EmptyPartitions, MAX_GAP, Observation},
-        partitions,
-    },
+use crate::chronik::{
+    admin_api::{Partition, Status},
+    default_topic::{EmptyPartitions, MAX_GAP, Observation},
+    partitions,
 };
 
 const DEFAULT_TOPIC: &str = "chronik-default";

@@ -481,7 +481,7 @@ mod tests {
 
     const FIXTURES: &str = concat!(
         env!("CARGO_MANIFEST_DIR"),
-        "/tests/golden/state/auxiliary-files"
+        "/../../tests/golden/state/auxiliary-files"
     );
     const VOTERS: [u16; 3] = [1, 2, 3];
 

@@ -124,7 +124,7 @@ mod tests {
 
     #[test]
     fn records_have_the_released_format_and_end_where_one_is_cut_off() {
-        let fixture = "/tests/golden/state/auxiliary-files/chronik-segment-1/wal_0_0.log";
+        let fixture = "/../../tests/golden/state/auxiliary-files/chronik-segment-1/wal_0_0.log";
         let released = std::fs::read(format!("{}{fixture}", env!("CARGO_MANIFEST_DIR"))).unwrap();
 
         let events = Vec::from_iter(Events::new(&released));

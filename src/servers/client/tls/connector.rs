@@ -5,6 +5,7 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
+use chronik_os::private_file;
 use tokio_rustls::{
     TlsConnector,
     rustls::{
@@ -20,8 +21,6 @@ use tokio_rustls::{
     },
 };
 use zeroize::Zeroizing;
-
-use crate::os::private_file;
 
 /// Builds a connector from the current contents of the files.
 pub(super) fn load(
@@ -46,7 +45,7 @@ pub(super) fn load(
 type RecordedChain = Arc<OnceLock<Vec<Vec<u8>>>>;
 
 /// Builds a connector that accepts and records any certificate. Its connection must carry no data.
-pub(in crate::servers) fn recording(
+pub(crate) fn recording(
     cert: Option<&Path>,
     key: Option<&Path>,
 ) -> Result<(TlsConnector, RecordedChain), String> {
@@ -93,17 +92,18 @@ fn build(
 }
 
 /// Checks a CA file as [`load`] would.
-pub(in crate::servers) fn check_ca(path: &Path) -> Result<(), String> {
+#[doc(hidden)]
+pub fn check_ca(path: &Path) -> Result<(), String> {
     roots(path, &certificates(path)?).map(drop)
 }
 
 /// Checks a certificate file as [`load`] would.
-pub(in crate::servers) fn check_cert(path: &Path) -> Result<(), String> {
+pub(crate) fn check_cert(path: &Path) -> Result<(), String> {
     certificates(path).map(drop)
 }
 
 /// Checks a key file as [`load`] would, and that it matches the certificate if that is readable.
-pub(in crate::servers) fn check_key(path: &Path, cert: &Path) -> Result<(), String> {
+pub(crate) fn check_key(path: &Path, cert: &Path) -> Result<(), String> {
     let key = private_key(path)?;
     let Ok(chain) = certificates(cert) else {
         return Ok(());

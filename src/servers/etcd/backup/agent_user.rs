@@ -10,11 +10,14 @@ use prost::Message;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::watch;
 
-use crate::servers::etcd::{
-    data::database,
-    data::log_tail::{REQUEST_HEADER, message},
+use crate::{
+    client::http::Client,
+    etcd::data::{
+        database,
+        log_tail::{REQUEST_HEADER, message},
+    },
+    snapshots::Login,
 };
-use crate::servers::{client::http::Client, snapshots::Login};
 
 /// The role that the agent needs, and a user who has it whenever authentication is enabled.
 const ROOT: &str = "root";

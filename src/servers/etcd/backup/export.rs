@@ -9,16 +9,19 @@ use std::{
 
 use sha2::{Digest as _, Sha256};
 
-use crate::servers::etcd::{
-    WAL_BYTES,
-    backup::installation::Installation,
-    backup::restore::{check_space, command_line, stored_data},
-    backup::restore_tools::{DATABASE, RestoreTools},
-    data::database,
-    data::log_tail::ALARM_TYPE,
-    data::wal::number,
+use crate::{
+    driver::ServerDataDirs,
+    etcd::{
+        WAL_BYTES,
+        backup::{
+            installation::Installation,
+            restore::{check_space, command_line, stored_data},
+            restore_tools::{DATABASE, RestoreTools},
+        },
+        data::{database, log_tail::ALARM_TYPE, wal::number},
+    },
+    staging::Staging,
 };
-use crate::servers::{driver::ServerDataDirs, staging::Staging};
 
 /// `AlarmType.CORRUPT`.
 const CORRUPT: u64 = 2;

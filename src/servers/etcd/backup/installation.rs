@@ -9,12 +9,10 @@ use std::{
     time::{Duration, Instant},
 };
 
+use chronik_os::clock::now;
 use tokio::{process::Command, sync::watch};
 
-use crate::{
-    os::clock::now,
-    servers::{launch::wrapped_command::ServerCommandLine, subprocess},
-};
+use crate::{launch::wrapped_command::ServerCommandLine, subprocess};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a failure is remembered. It may be due to a busy host, and not to the file.

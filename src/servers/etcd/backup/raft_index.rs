@@ -10,10 +10,12 @@ use std::{
 
 use prost::Message;
 
-use crate::servers::etcd::{
+use crate::etcd::{
     backup::restore_tools::{DATABASE, LOG},
-    data::database,
-    data::log_tail::{self, crc32c},
+    data::{
+        database,
+        log_tail::{self, crc32c},
+    },
 };
 
 /// `snappb.Snapshot`.

@@ -12,34 +12,36 @@ use std::{
 };
 
 use chronik_core::node::Endpoints;
+use chronik_os::{atomic_file::sync_dir, mounts::free_bytes};
 
-use crate::servers::etcd::{
-    PEER, WAL_BYTES,
-    backup::agent_user,
-    backup::installation::Installation,
-    backup::raft_index,
-    backup::restore_tools::{DATABASE, LOG, RestoreTools, has_checksum},
-    backup::revision,
-    client::messages::hex,
-    data::database,
-    data::log_tail::{self, LogTail},
-    data::wal,
-    settings::merge_user_config,
-    wal_dir,
-};
 use crate::{
-    os::{atomic_file::sync_dir, mounts::free_bytes},
-    servers::{
-        driver::{Identity, ServerDataDirs},
-        launch::{
-            data_dir::{create_dir_inheriting_owner, parent_dir, unix_ms},
-            setting_origin::split_address,
-            template::sanitize_name,
-            wrapped_command::ServerCommandLine,
+    driver::{Identity, ServerDataDirs},
+    etcd::{
+        PEER, WAL_BYTES,
+        backup::{
+            agent_user,
+            installation::Installation,
+            raft_index,
+            restore_tools::{DATABASE, LOG, RestoreTools, has_checksum},
+            revision,
         },
-        snapshots::{Login, REVISION_BUMP, RestoreJob, StoredPosition},
-        staging::{Staging, remove_tree, rename},
+        client::messages::hex,
+        data::{
+            database,
+            log_tail::{self, LogTail},
+            wal,
+        },
+        settings::merge_user_config,
+        wal_dir,
     },
+    launch::{
+        data_dir::{create_dir_inheriting_owner, parent_dir, unix_ms},
+        setting_origin::split_address,
+        template::sanitize_name,
+        wrapped_command::ServerCommandLine,
+    },
+    snapshots::{Login, REVISION_BUMP, RestoreJob, StoredPosition},
+    staging::{Staging, remove_tree, rename},
 };
 
 const SNAP_DIR: &str = "member/snap";

@@ -10,13 +10,14 @@ use std::{
 
 use tokio::process::Command;
 
-use crate::servers::etcd::{
-    backup::installation::{self, Installation, MAX_OUTPUT_BYTES},
-    backup::revision,
-    data::database,
-    data::log_tail,
-};
-use crate::servers::{
+use crate::{
+    etcd::{
+        backup::{
+            installation::{self, Installation, MAX_OUTPUT_BYTES},
+            revision,
+        },
+        data::{database, log_tail},
+    },
     launch::{data_archive::data_bytes, wrapped_command::ServerCommandLine},
     staging::remove_tree,
     subprocess,

@@ -5,10 +5,10 @@
 
 use std::{io, path::Path};
 
-use crate::servers::etcd::{
-    data::database,
-    data::log_tail::{REQUEST_HEADER, message},
-    data::wal::field,
+use crate::etcd::data::{
+    database,
+    log_tail::{REQUEST_HEADER, message},
+    wal::field,
 };
 
 /// The field of `InternalRaftRequest` for compactions.

@@ -9,22 +9,24 @@ use prost::Message as _;
 use sha2::{Digest as _, Sha256};
 use tokio::time::timeout;
 
-use crate::servers::etcd::{
-    WAL_BYTES,
-    backup::agent_user::LoginReader,
-    backup::export::{CORRUPT_ALARM, export},
-    backup::installation::Installation,
-    backup::restore,
-    client::authenticated_client::Session,
-    client::grpc,
-    client::messages::{Empty, SNAPSHOT, STATUS, SnapshotPart, Status},
-    status::cluster_version,
-    status::local_member::METRICS,
-    status::status_from_metrics::number,
-};
-use crate::servers::{
+use crate::{
     client::http::Client,
     driver::{Fault, Identity, ServerDataDirs},
+    etcd::{
+        WAL_BYTES,
+        backup::{
+            agent_user::LoginReader,
+            export::{CORRUPT_ALARM, export},
+            installation::Installation,
+            restore,
+        },
+        client::{
+            authenticated_client::Session,
+            grpc,
+            messages::{Empty, SNAPSHOT, STATUS, SnapshotPart, Status},
+        },
+        status::{cluster_version, local_member::METRICS, status_from_metrics::number},
+    },
     snapshots::{DataPosition, Login, RestoreJob, SnapshotStream, Snapshots, StoredPosition},
 };
 

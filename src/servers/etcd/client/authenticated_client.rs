@@ -10,16 +10,16 @@ use prost::Message;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::{sync::watch, time::timeout};
 
-use crate::servers::etcd::{
-    client::grpc,
-    client::messages::{LOGIN, Login, LoginRequest, Method},
-};
-use crate::servers::{
+use crate::{
     client::{
         http::{Client, sensitive_header_value},
         url::Url,
     },
     driver::{Fault, ServerRequestError},
+    etcd::client::{
+        grpc,
+        messages::{LOGIN, Login, LoginRequest, Method},
+    },
 };
 
 /// Timeout of a login, which costs etcd a bcrypt hash and a Raft entry.

@@ -1,24 +1,22 @@
 //! gRPC calls with one response or a stream of them. Only reads reuse a connection.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
+use chronik_os::clock::now;
 use hyper::{HeaderMap, Request, StatusCode, header::CONTENT_TYPE};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpStream,
 };
 
-use crate::servers::etcd::client::messages::is_read;
 use crate::{
-    os::clock::now,
-    servers::{
-        client::{
-            http::{Client, MAX_BODY_BYTES, unreachable},
-            pool::Connection,
-            tls,
-            url::Url,
-        },
-        driver::Fault,
+    client::{
+        http::{Client, MAX_BODY_BYTES, unreachable},
+        pool::Connection,
+        tls,
+        url::Url,
     },
+    driver::Fault,
+    etcd::client::messages::is_read,
 };
 
 type Sender = h2::client::SendRequest<Bytes>;

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
-use crate::servers::driver::{Identity, ServerMember};
+use crate::driver::{Identity, ServerMember};
 
 /// An API method, by its gRPC path and its gateway path.
 #[derive(Debug, Clone, Copy)]

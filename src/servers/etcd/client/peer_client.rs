@@ -5,20 +5,18 @@ use std::{
     time::{Duration, Instant},
 };
 
+use chronik_os::clock::now;
 use futures_util::future::join_all;
 use tokio::sync::watch;
 
-use crate::servers::etcd::client::messages::{Member, Versions, hex};
 use crate::{
-    os::clock::now,
-    servers::{
-        client::{
-            http::{Client, Reply},
-            url::Url,
-        },
-        driver::{Fault, PROBE_TIMEOUT, ServerMember, ServerPollResult, ServerRequestError},
-        health_check_results::MemberHealth,
+    client::{
+        http::{Client, Reply},
+        url::Url,
     },
+    driver::{Fault, PROBE_TIMEOUT, ServerMember, ServerPollResult, ServerRequestError},
+    etcd::client::messages::{Member, Versions, hex},
+    health_check_results::MemberHealth,
 };
 
 const MEMBERS: &str = "/members";

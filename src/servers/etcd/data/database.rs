@@ -69,7 +69,7 @@ pub(crate) fn members(path: &Path) -> io::Result<Vec<Vec<u8>>> {
         .collect())
 }
 
-#[cfg(all(feature = "tls", feature = "backup"))]
+#[cfg(feature = "tls")]
 pub(crate) fn is_empty(path: &Path, bucket: &[u8]) -> io::Result<bool> {
     Ok(read(path, |reader| reader.bucket(bucket))?.is_empty())
 }

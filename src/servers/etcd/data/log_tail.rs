@@ -8,11 +8,11 @@ use std::{
     sync::LazyLock,
 };
 
+use chronik_os::atomic_file;
 use chronik_rules::disaster_recovery::LogEnd;
 use prost::encoding::{bytes, uint64};
 
-use crate::os::atomic_file;
-use crate::servers::etcd::{
+use crate::etcd::{
     client::messages::{DEACTIVATE, NO_SPACE},
     data::wal::{
         ENTRY, ENTRY_DATA, ENTRY_INDEX, ENTRY_TERM, ENTRY_TYPE, METADATA, RECORD_CHECKSUM,

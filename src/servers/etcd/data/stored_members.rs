@@ -3,8 +3,10 @@
 use chronik_core::node::Endpoints;
 use serde::Deserialize;
 
-use crate::servers::driver::ServerDataDirs;
-use crate::servers::etcd::{PEER, backup::restore_tools::DATABASE, data::database};
+use crate::{
+    driver::ServerDataDirs,
+    etcd::{PEER, backup::restore_tools::DATABASE, data::database},
+};
 
 #[derive(Deserialize)]
 struct StoredMember {

@@ -2,18 +2,16 @@
 
 use std::{fs::File, io::BufReader, path::Path};
 
-use crate::servers::etcd::{
-    data::database,
-    data::log_tail::{ALARM_REQUEST, NORMAL_ENTRY, REQUEST_HEADER, SKIPPED_REQUESTS},
-    data::wal::{
-        ENTRY, ENTRY_DATA, ENTRY_INDEX, ENTRY_TYPE, field, files, number, read_next_record,
-    },
+use crate::etcd::data::{
+    database,
+    log_tail::{ALARM_REQUEST, NORMAL_ENTRY, REQUEST_HEADER, SKIPPED_REQUESTS},
+    wal::{ENTRY, ENTRY_DATA, ENTRY_INDEX, ENTRY_TYPE, field, files, number, read_next_record},
 };
 
 /// Returns true only if the log reaches back to the creation of a single member, and neither it nor the database holds
 /// anything from a client. Data that cannot be opened counts as used, and so does a log of several files. The log is
 /// read up to its first record that does not parse.
-pub(crate) fn is_unused(dir: &Path) -> bool {
+pub fn is_unused(dir: &Path) -> bool {
     let logs = files(&dir.join("member/wal")).unwrap_or_default();
     let [log] = logs.as_slice() else { return false };
     let Ok(mut log) = File::open(log).map(BufReader::new) else {

@@ -13,7 +13,7 @@ use std::{
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::servers::driver::{DataError, ServerDataDirs};
+use crate::driver::{DataError, ServerDataDirs};
 
 /// The record types that begin every file of etcd's write-ahead log (WAL).
 const CHECKSUM: u64 = 4;

@@ -5,20 +5,21 @@ use std::{ffi::OsString, io, path::Path};
 use chronik_rules::defrag::{self, Database};
 use futures_util::future::BoxFuture;
 
-use crate::servers::etcd::{
-    backup::installation::Installation,
-    client::authenticated_client::Session,
-    client::messages::{
-        ALARM, Alarm, AlarmRequest, Alarms, DEACTIVATE, DEFRAGMENT, Empty, NO_SPACE,
-    },
-    maintenance::offline_defrag,
-    maintenance::space,
-    status::progress::{self, COMMIT_TIMEOUT, SpaceFix},
-};
-use crate::servers::{
+use crate::{
     capabilities::{Defrag, OfflineDefrag},
     client::http::Client,
     driver::{ServerChangeFuture, ServerPollResult, ServerRequestError},
+    etcd::{
+        backup::installation::Installation,
+        client::{
+            authenticated_client::Session,
+            messages::{
+                ALARM, Alarm, AlarmRequest, Alarms, DEACTIVATE, DEFRAGMENT, Empty, NO_SPACE,
+            },
+        },
+        maintenance::{offline_defrag, space},
+        status::progress::{self, COMMIT_TIMEOUT, SpaceFix},
+    },
     health_check_results::WriteCheck,
 };
 

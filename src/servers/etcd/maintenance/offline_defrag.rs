@@ -5,12 +5,14 @@ use std::{ffi::OsString, fs, io, os::unix::fs::MetadataExt as _, path::Path};
 use chronik_rules::defrag::TIMEOUT;
 use tokio::process::Command;
 
-use crate::servers::etcd::{
-    backup::installation::{self, Installation, MAX_OUTPUT_BYTES},
-    backup::restore::command_line,
-    backup::restore_tools::DATABASE,
+use crate::{
+    etcd::backup::{
+        installation::{self, Installation, MAX_OUTPUT_BYTES},
+        restore::command_line,
+        restore_tools::DATABASE,
+    },
+    subprocess,
 };
-use crate::servers::subprocess;
 
 /// Returns the tool's command for the data in `dir`, which belongs to `server`.
 pub(crate) fn command(

@@ -2,13 +2,13 @@
 
 use chronik_rules::defrag::Database;
 
-use crate::servers::etcd::{
-    status::local_member::{METRICS, READ_TIMEOUT},
-    status::status_from_metrics::{Metrics, number},
-};
-use crate::servers::{
+use crate::{
     client::http::Client,
     driver::{Fault, ServerRequestError},
+    etcd::status::{
+        local_member::{METRICS, READ_TIMEOUT},
+        status_from_metrics::{Metrics, number},
+    },
 };
 
 const RAFT_SNAPSHOTS: [&str; 3] = [

@@ -4,16 +4,18 @@ use std::time::Duration;
 
 use chronik_providers::Host;
 
-use crate::servers::etcd::{
-    client::messages::{
-        Empty, EtcdMemberListResponse, LIST, MOVE_LEADER, Member, MoveLeaderRequest, hex,
-    },
-    status::local_member::{LocalEtcdMember, READ_TIMEOUT},
-    status::progress::{COMMIT_TIMEOUT, commit},
-};
-use crate::servers::{
+use crate::{
     client::url::Url,
     driver::{Fault, ServerPollResult, ServerRequestError},
+    etcd::{
+        client::messages::{
+            Empty, EtcdMemberListResponse, LIST, MOVE_LEADER, Member, MoveLeaderRequest, hex,
+        },
+        status::{
+            local_member::{LocalEtcdMember, READ_TIMEOUT},
+            progress::{COMMIT_TIMEOUT, commit},
+        },
+    },
     health_check_results::WriteCheck,
 };
 

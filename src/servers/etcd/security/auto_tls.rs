@@ -3,11 +3,11 @@
 use serde_json::Value;
 
 use crate::{
-    pki::certificate::HOST_NAME,
-    servers::launch::{
+    launch::{
         error::ExecError,
         setting_origin::{Setting, config_error},
     },
+    pki::certificate::HOST_NAME,
 };
 
 pub(crate) const CONFLICTS: [&str; 9] = [

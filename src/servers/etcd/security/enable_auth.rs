@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
-use crate::servers::etcd::{
-    client::authenticated_client::{Session, is_refusal},
-    client::messages::{
-        ADD_USER, ENABLE_AUTH, Empty, EtcdMemberListResponse, GRANT_ROLE, GrantRequest, LIST,
-        LOGIN, LoginRequest, SET_PASSWORD, STATUS, Status,
-    },
-    client::peer_client::{EtcdPeerClient, read_versions},
-};
-use crate::servers::{
+use crate::{
     client::{http::Client, tls::TlsFiles, url::Url},
     driver::{CHANGE_TIMEOUT, Fault, ServerRequestError},
+    etcd::client::{
+        authenticated_client::{Session, is_refusal},
+        messages::{
+            ADD_USER, ENABLE_AUTH, Empty, EtcdMemberListResponse, GRANT_ROLE, GrantRequest, LIST,
+            LOGIN, LoginRequest, SET_PASSWORD, STATUS, Status,
+        },
+        peer_client::{EtcdPeerClient, read_versions},
+    },
 };
 
 /// Short, because a new cluster serves anyone until an attempt succeeds.
@@ -22,7 +22,8 @@ const ROOT: &str = "root";
 
 /// Returns once the etcd at `url` requires authentication. A failure is logged once until it changes, and is retried.
 /// Every step can be repeated, also by several agents at once.
-pub(crate) async fn enable_auth(url: Url, files: TlsFiles) {
+#[doc(hidden)]
+pub async fn enable_auth(url: Url, files: TlsFiles) {
     let session = Session::new(Client::new(url, files));
     let mut reported = None;
 

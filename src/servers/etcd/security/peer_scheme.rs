@@ -9,19 +9,21 @@ use chronik_core::node::Endpoints;
 use chronik_rules::certificate::{PlainPeerCause, check_peer_switch};
 use futures_util::future::{join_all, select_ok};
 
-use crate::servers::etcd::{
-    CLIENT, PEER,
-    client::authenticated_client::Session,
-    client::messages::{Empty, EtcdMemberListResponse, LIST, Member, MemberRequest, UPDATE},
-    client::peer_client::{EtcdPeerClient, read_versions},
-    maintenance::takeover::api_urls,
-    status::local_member::READ_TIMEOUT,
-};
-use crate::servers::{
+use crate::{
     capabilities::{PeerSchemes, StartingMember},
     client::{http::Client, tls::TlsFiles, url::Url},
     driver::{CHANGE_TIMEOUT, ServerMember, ServerRequestError},
     error::Fault,
+    etcd::{
+        CLIENT, PEER,
+        client::{
+            authenticated_client::Session,
+            messages::{Empty, EtcdMemberListResponse, LIST, Member, MemberRequest, UPDATE},
+            peer_client::{EtcdPeerClient, read_versions},
+        },
+        maintenance::takeover::api_urls,
+        status::local_member::READ_TIMEOUT,
+    },
 };
 
 impl StartingMember<'_> {

@@ -4,12 +4,13 @@
 use hyper::HeaderMap;
 use tokio::time::timeout;
 
-use crate::servers::etcd::{
-    client::grpc, client::messages::STATUS, status::local_member::READ_TIMEOUT,
-};
-use crate::servers::{
+use crate::{
     client::{http::Client, tls::TlsFiles, url::Url},
     driver::Fault,
+    etcd::{
+        client::{grpc, messages::STATUS},
+        status::local_member::READ_TIMEOUT,
+    },
 };
 
 /// Returns whether the port serves gRPC only over TLS, or `None` if that is not known yet.

@@ -6,10 +6,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::servers::etcd::{security::auto_tls, settings::yaml::EtcdYamlDocument};
-use crate::servers::{
+use crate::{
     client::tls::TlsFiles,
     driver::ServerDataDirs,
+    etcd::{security::auto_tls, settings::yaml::EtcdYamlDocument},
     launch::{
         built_in_template::Directories,
         config_file::{RenderedConfigFile, read},

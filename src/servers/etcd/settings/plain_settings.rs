@@ -4,22 +4,22 @@ use std::{collections::BTreeMap, fs, path::PathBuf};
 
 use serde_json::json;
 
-use crate::servers::etcd::{
-    client::messages::{Member, hex},
-    data::database,
-    security::auto_tls,
-    settings::merge_user_config::{DISCOVERY_KEYS, env_variable_name, split_flag},
-    settings::yaml::EtcdYamlDocument,
-};
 use crate::{
-    pki::host,
-    servers::{
-        driver::ServerDataDirs,
-        launch::setting_origin::{Setting, split_address},
+    driver::ServerDataDirs,
+    etcd::{
+        client::messages::{Member, hex},
+        data::database,
+        security::auto_tls,
+        settings::{
+            merge_user_config::{DISCOVERY_KEYS, env_variable_name, split_flag},
+            yaml::EtcdYamlDocument,
+        },
     },
+    launch::setting_origin::{Setting, split_address},
+    pki::host,
 };
 
-pub(crate) struct PlainSettings {
+pub struct PlainSettings {
     /// Flags become variables too, because etcd refuses a setting that is given as both.
     variables: BTreeMap<String, String>,
     /// With a configuration file, etcd ignores the variables.

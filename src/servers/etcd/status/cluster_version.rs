@@ -5,7 +5,7 @@ use std::path::Path;
 use chronik_core::server_version::MinorVersion;
 use tokio::sync::watch;
 
-use crate::servers::etcd::{
+use crate::etcd::{
     backup::restore_tools::DATABASE, client::peer_client::read_versions, data::database,
     status::local_member::LocalEtcdMember,
 };

@@ -8,19 +8,21 @@ use std::{collections::BTreeMap, time::Duration};
 use chronik_core::bootstrap::ServerId;
 use chronik_rules::planner::{Hashes, MemberHash};
 
-use crate::servers::etcd::{
-    client::authenticated_client::{Session, is_refusal},
-    client::messages::{
-        Count, CountRequest, Empty, EtcdMemberListResponse, HASH, Hash, HashRequest, LIST, Member,
-        RANGE, hex,
-    },
-    client::peer_client::cluster_of,
-    maintenance::takeover::api_urls,
-    status::local_member::READ_TIMEOUT,
-};
-use crate::servers::{
+use crate::{
     client::{http::Client, tls::TlsFiles, url::Url},
     driver::{Fault, Identity, ServerRequestError},
+    etcd::{
+        client::{
+            authenticated_client::{Session, is_refusal},
+            messages::{
+                Count, CountRequest, Empty, EtcdMemberListResponse, HASH, Hash, HashRequest, LIST,
+                Member, RANGE, hex,
+            },
+            peer_client::cluster_of,
+        },
+        maintenance::takeover::api_urls,
+        status::local_member::READ_TIMEOUT,
+    },
     kind::Kind,
 };
 

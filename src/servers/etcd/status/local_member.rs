@@ -12,26 +12,26 @@
 use std::time::{Duration, Instant};
 
 use chronik_core::bootstrap::ServerId;
+use chronik_os::clock::now;
 use tokio::{
     net::{UdpSocket, lookup_host},
     sync::watch,
 };
 
-use crate::servers::etcd::{
-    client::authenticated_client::{Session, is_refusal},
-    client::messages::{
-        Empty, EtcdMemberListResponse, Header, LIST, LOGIN, Method, STATUS, Status, hex,
-    },
-    client::peer_client::EtcdPeerClient,
-    status::status_from_metrics::Metrics,
-};
 use crate::{
-    os::clock::now,
-    servers::{
-        client::url::Url,
-        driver::{Fault, Identity, ServerMember, ServerPollResult, ServerRequestError},
-        kind::Kind,
+    client::url::Url,
+    driver::{Fault, Identity, ServerMember, ServerPollResult, ServerRequestError},
+    etcd::{
+        client::{
+            authenticated_client::{Session, is_refusal},
+            messages::{
+                Empty, EtcdMemberListResponse, Header, LIST, LOGIN, Method, STATUS, Status, hex,
+            },
+            peer_client::EtcdPeerClient,
+        },
+        status::status_from_metrics::Metrics,
     },
+    kind::Kind,
 };
 
 /// Timeout for one read request. Three of them fit into the timeout for a poll.

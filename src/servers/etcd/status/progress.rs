@@ -4,15 +4,19 @@ use std::{collections::BTreeMap, time::Duration};
 
 use tokio::time::{sleep, timeout};
 
-use crate::servers::etcd::{
-    client::authenticated_client::is_refusal,
-    client::messages::{ALARM, Empty, LIST, ListRequest},
-    client::peer_client::other_members,
-    status::local_member::{LocalEtcdMember, METRICS},
-    status::status_from_metrics::Metrics,
-};
-use crate::servers::{
+use crate::{
     driver::{CHANGE_TIMEOUT, Fault, PROBE_TIMEOUT, ServerPollResult},
+    etcd::{
+        client::{
+            authenticated_client::is_refusal,
+            messages::{ALARM, Empty, LIST, ListRequest},
+            peer_client::other_members,
+        },
+        status::{
+            local_member::{LocalEtcdMember, METRICS},
+            status_from_metrics::Metrics,
+        },
+    },
     health_check_results::WriteCheck,
 };
 

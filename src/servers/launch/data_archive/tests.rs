@@ -5,7 +5,7 @@ use std::time::UNIX_EPOCH;
 use chronik_core::node::Endpoints;
 
 use super::*;
-use crate::servers::{ServerDataDirs, ServerFlag, TlsFiles, launch::data_dir::DataDir};
+use crate::{ServerDataDirs, ServerFlag, TlsFiles, launch::data_dir::DataDir};
 
 /// The directory of a copy that is made at the Unix epoch.
 const COPY: &str = ".chronik-old-data/1970-01-01T00:00:00Z";
@@ -134,10 +134,7 @@ fn generic_directory_has_no_data_and_no_id_afterwards() {
     ];
     assert_eq!(disk.files(), expected.map(|file| format!("data/{file}")));
     let generated = [disk.0.path().join("data/own/its.conf")];
-    assert!(
-        !crate::servers::launch::data_dir::has_data(&disk.0.path().join("data"), &generated)
-            .unwrap()
-    );
+    assert!(!crate::launch::data_dir::has_data(&disk.0.path().join("data"), &generated).unwrap());
 }
 
 #[test]
@@ -167,7 +164,7 @@ fn move_that_is_interrupted_at_any_step_is_completed() {
 /// The journal has absolute paths, so the test puts its own directory in place of `/var/lib`.
 #[test]
 fn move_that_a_release_began_is_completed() {
-    let fixture = "/tests/golden/state/auxiliary-files/d1215ab/moving/moving.json";
+    let fixture = "/../../tests/golden/state/auxiliary-files/d1215ab/moving/moving.json";
     let released = fs::read_to_string(env!("CARGO_MANIFEST_DIR").to_owned() + fixture).unwrap();
     let disk = Disk::new(&["etcd/member/db", "fast/wal/0.wal"]);
     let copies =

@@ -1,4 +1,4 @@
-//! Drives each agent's planner as `src/operator/repair` does, with the drivers' timeouts.
+//! Drives each agent's planner as `src/node/operator/repair` does, with the drivers' timeouts.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

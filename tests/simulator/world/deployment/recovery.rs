@@ -1,4 +1,4 @@
-//! Does the I/O of the backup controller as `src/operator/backup` does, and carries out its tasks as `exec` does.
+//! Does the I/O of the backup controller as `src/node/operator/backup` does, and carries out its tasks as `exec` does.
 
 use std::time::Duration;
 

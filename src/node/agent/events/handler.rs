@@ -1,0 +1,167 @@
+//! Runs the handlers of `--on`. Each has its own queue, and reads its events as lines of JSON on standard input.
+
+use std::{convert::Infallible, time::Duration};
+
+use chronik_core::{membership::ReservedTag, string_enum::StringEnum as _};
+use chronik_os::clock::now;
+use chronik_servers::run_handler;
+use futures_util::future::join_all;
+use tokio::{process::Command, sync::watch, time::timeout};
+
+use super::queue::EventQueue;
+use crate::{
+    api::notices,
+    config::event_hook::AnyEventHook,
+    handle::{Handle, Stopped},
+    notice::{Event, EventKind},
+    snapshot::Snapshot,
+};
+
+/// Timeout for one run of a handler.
+const HOOK_TIMEOUT: Duration = Duration::from_secs(30);
+/// The delay before a failed run with the list of servers is repeated. It doubles up to [`MAX_RETRY_DELAY`].
+const MIN_RETRY_DELAY: Duration = Duration::from_secs(1);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
+
+/// One value of `--on`, with the events that wait for it. Clones share the queue.
+#[derive(Debug, Clone)]
+pub(crate) struct Handler {
+    /// Identifies the handler across restarts of the agent.
+    pub(crate) id: String,
+    pub(crate) hook: AnyEventHook,
+    queue: watch::Sender<EventQueue>,
+}
+
+impl Handler {
+    pub(crate) fn all(hooks: &[AnyEventHook]) -> Vec<Self> {
+        let mut handlers = Vec::new();
+        for (position, hook) in hooks.iter().enumerate() {
+            // The text lacks the command's arguments, so several handlers may have the same.
+            let text = hook.to_string();
+            let namesakes = hooks[..position]
+                .iter()
+                .filter(|other| other.to_string() == text);
+            handlers.push(Self {
+                id: format!("{}:{text}", namesakes.count()),
+                hook: hook.clone(),
+                queue: watch::Sender::default(),
+            });
+        }
+        handlers
+    }
+
+    /// Queues `event` if this handler takes it.
+    pub(crate) fn offer(&self, event: &Event) {
+        if self.hook.matches(event) {
+            self.queue.send_modify(|queue| queue.push(event.clone()));
+        }
+    }
+
+    /// Runs the command on the queued events, one run at a time. Only a run with the list of servers is repeated after
+    /// a failure, because that describes a state, and the other events may trigger an action.
+    async fn run(&self, handle: &Handle) -> Result<Infallible, Stopped> {
+        let mut failed_list: Option<Event> = None;
+        let mut retry_delay = MIN_RETRY_DELAY;
+        let mut retry_at = now();
+
+        loop {
+            let batch = match &failed_list {
+                Some(list) => {
+                    let remaining = retry_at.saturating_duration_since(now());
+                    let next = timeout(remaining, self.next_batch()).await;
+                    next.unwrap_or_else(|_| vec![list.clone()])
+                }
+                None => self.next_batch().await,
+            };
+            let Some(first) = batch.first() else {
+                continue;
+            };
+
+            if let Some(received) = first.user.as_deref() {
+                let link = &handle.channels.user_events;
+                link.begin_run(self.id.clone(), received.clone()).await?;
+            }
+            let command = self.command(first, &handle.snapshot());
+            let input = json_lines(&batch, &handle.snapshot());
+            let result = run_handler(command, input.as_bytes(), HOOK_TIMEOUT).await;
+            if let Err(failure) = &result {
+                tracing::warn!(
+                    event = first.kind.word(),
+                    "the command of --on {} failed: {failure}",
+                    self.hook
+                );
+            }
+
+            if first.kind != EventKind::ServersChanged {
+                continue;
+            }
+            if result.is_ok() {
+                failed_list = None;
+                retry_delay = MIN_RETRY_DELAY;
+            } else {
+                failed_list = Some(first.clone());
+                retry_at = now() + retry_delay;
+                retry_delay = MAX_RETRY_DELAY.min(retry_delay * 2);
+            }
+        }
+    }
+
+    /// Waits for the events of the next run. Cancelling it loses none.
+    pub(super) async fn next_batch(&self) -> Vec<Event> {
+        let mut changes = self.queue.subscribe();
+        changes.wait_for(|queue| !queue.is_empty()).await.ok();
+
+        let mut batch = Vec::new();
+        let mut dropped = 0;
+        self.queue.send_modify(|queue| {
+            batch = queue.take_batch();
+            dropped = queue.take_dropped();
+        });
+        if dropped > 0 {
+            tracing::warn!(
+                "the command of --on {} is too slow, and has missed {dropped} events: \
+                 move its work to a background job",
+                self.hook
+            );
+        }
+        batch
+    }
+
+    fn command(&self, event: &Event, snapshot: &Snapshot) -> Command {
+        let mut shell = Command::new("sh");
+        shell.args(["-c", &self.hook.command]);
+        shell.env("CHRONIK_EVENT", event.kind.word());
+
+        if let Some(me) = snapshot.myself() {
+            shell.env("CHRONIK_SELF_NAME", me.name.as_str());
+            for (key, value) in &me.tags {
+                if !ReservedTag::is_internal(key) {
+                    let name = key.as_str().to_ascii_uppercase().replace(['-', '.'], "_");
+                    shell.env(format!("CHRONIK_TAG_{name}"), value);
+                }
+            }
+        }
+
+        if let Some(received) = &event.user {
+            shell.env("CHRONIK_USER_EVENT", &received.event.name);
+            shell.env("CHRONIK_USER_PAYLOAD", &received.event.payload);
+            shell.env("CHRONIK_USER_LTIME", received.event.ltime.to_string());
+        }
+        shell
+    }
+}
+
+pub(crate) async fn run_hooks(handlers: Vec<Handler>, handle: Handle) -> Infallible {
+    join_all(handlers.iter().map(|handler| handler.run(&handle))).await;
+    std::future::pending().await
+}
+
+fn json_lines(events: &[Event], snapshot: &Snapshot) -> String {
+    let mut lines = String::new();
+    for event in events {
+        let event = notices::Event::of(event, &snapshot.about);
+        lines += &serde_json::to_string(&event).expect("texts and numbers serialise infallibly");
+        lines.push('\n');
+    }
+    lines
+}

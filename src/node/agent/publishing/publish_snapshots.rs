@@ -1,0 +1,525 @@
+//! Publishes the event loop's state as snapshots, and logs the changes between them.
+
+use std::{
+    collections::BTreeMap,
+    net::SocketAddr,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use chronik_core::{
+    gossip::{DialStats, Gossip},
+    machine::Machine,
+    membership::Membership,
+    mode::shows_server,
+    node::NodeId,
+    view::View,
+};
+use chronik_os::quota::QuotaUsage;
+use chronik_rules::planner::SharedState;
+use chronik_servers::PolledServerStatus;
+use tokio::sync::watch;
+
+use super::{
+    announcements, directive_log, member_servers, snapshot_schedule::SnapshotSchedule,
+    view_driver::ViewDriver, wait_reason_log::ReasonLog,
+};
+use crate::{
+    agent::{
+        address::bridge_watch::{BridgeVerdict, BridgeWatch},
+        events::{
+            dispatch::Dispatcher, server_changes::ServerChanges, snapshot_diff::SnapshotDiffer,
+        },
+        seeds::provider_reports::ProviderReports,
+    },
+    handle::LoopChannels,
+    notice::{Event, History},
+    operator::loop_hooks::{Assessment, LoopHooks},
+    retry_join::ProviderPoller,
+    services::server_list::ShownServers,
+    snapshot::{
+        AgentStartupInfo, Discovery, FullSnapshot, MemberVersions, Snapshot, StateWriteStats,
+    },
+};
+
+/// Interval at which the other tasks' results are collected, and a snapshot is taken unless the fleet is large and at rest.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+/// Time by which the periodic publication of the agent's state may be delayed, so that it can share a wake-up with
+/// other work such as a probe.
+const REFRESH_SLACK: Duration = Duration::from_millis(400);
+/// Log target of the per-member messages, for use in `--log-level`.
+const MEMBERS_LOG_TARGET: &str = "chronik_agent::members";
+
+/// The publisher of the agent's state for the API and other tasks.
+pub(crate) struct Publisher {
+    about: Arc<AgentStartupInfo>,
+    pub(crate) providers: ProviderReports,
+    /// `None` unless the agent has chosen one of its own addresses, and can restart itself.
+    pub(crate) bridge_watch: Option<BridgeWatch>,
+    pub(crate) channels: Arc<LoopChannels>,
+    /// The observed state of the local server, if a driver polls it.
+    server: Option<Arc<PolledServerStatus>>,
+    pub(crate) operator: LoopHooks,
+    latest: Arc<FullSnapshot>,
+    /// Wakes the readers that wait for a change.
+    snapshots: watch::Sender<Arc<Snapshot>>,
+    pub(crate) view: ViewDriver,
+    server_changes: ServerChanges,
+    differ: SnapshotDiffer,
+    reasons: ReasonLog,
+    pub(crate) handlers: Dispatcher,
+    refresh_at: Instant,
+    schedule: SnapshotSchedule,
+}
+
+impl Publisher {
+    /// Creates a publisher, and returns it with the receiver of the agent state that it publishes.
+    pub(crate) fn new(
+        machine: &Machine,
+        about: Arc<AgentStartupInfo>,
+        pollers: &[ProviderPoller],
+        operator: LoopHooks,
+        remembered: &BTreeMap<SocketAddr, NodeId>,
+    ) -> (Self, watch::Receiver<Arc<Snapshot>>) {
+        let now = about.started.instant;
+        let channels = Arc::new(LoopChannels::default());
+        let providers = ProviderReports::new(pollers, about.clone(), channels.clone());
+        let first = Arc::new(Snapshot {
+            notices: Arc::new(History::starting_after(about.index_base())),
+            ..snapshot(machine, &about, providers.current(), None, None, now)
+        });
+
+        let view = ViewDriver::new(remembered, &about);
+        let differ = SnapshotDiffer::new(&first);
+        let (snapshots, receiver) = watch::channel(first.clone());
+        let latest = Arc::new(FullSnapshot {
+            versions: versions(machine),
+            ..FullSnapshot::new(first)
+        });
+        channels.latest.send_replace(Some(latest.clone()));
+
+        let publisher = Self {
+            about,
+            providers,
+            bridge_watch: None,
+            channels,
+            server: None,
+            operator,
+            latest,
+            snapshots,
+            view,
+            server_changes: ServerChanges::default(),
+            differ,
+            reasons: ReasonLog::default(),
+            handlers: Dispatcher::default(),
+            refresh_at: now,
+            schedule: SnapshotSchedule::new(now),
+        };
+        (publisher, receiver)
+    }
+
+    /// Returns the time at which the event loop must wake up to publish the agent's state again.
+    pub(crate) fn next_deadline(&self, machine: &Machine) -> Instant {
+        let paused_until = self.schedule.paused_until();
+        let has_news = self.is_outdated(machine) || self.has_discovery_news();
+        let changes = [
+            has_news.then_some(paused_until),
+            self.view.next_update(),
+            self.server_changes.deadline(),
+        ];
+        changes
+            .into_iter()
+            .flatten()
+            .map(|at| at.max(paused_until))
+            .chain(self.view.tracker.next_probe())
+            .fold(self.refresh_at + REFRESH_SLACK, Instant::min)
+    }
+
+    /// Forces the agent's state to be published in this loop iteration.
+    pub(crate) fn refresh(&mut self, now: Instant) {
+        self.refresh_at = now;
+        self.schedule.record_activity(now);
+    }
+
+    /// Exchanges the latest results between the state machine and the other tasks.
+    pub(crate) fn apply_results(&mut self, machine: &mut Machine, now: Instant) {
+        self.publish_join_results(machine.gossip());
+        let is_address_pending = self.watch_bridge(machine, now);
+
+        announcements::apply(machine, &self.channels, is_address_pending, now);
+    }
+
+    /// Gossips what the operator announces, and reaps terminated members. This reads the tags of every member.
+    pub(crate) fn apply_operator_results(&mut self, machine: &mut Machine, now: Instant) {
+        let last = self.latest.clone();
+        self.operator
+            .announce(machine, self.server.as_deref(), &last.encryption, now);
+    }
+
+    /// Drains the host for the rest of this run, so that the others do not take its leave for a restart.
+    pub(crate) fn withdraw_endpoints(&mut self, machine: &mut Machine, now: Instant) {
+        let me = machine.membership().members.get(&self.about.id);
+        if me.is_none_or(|me| me.endpoints.is_empty() || shows_server(me)) {
+            return;
+        }
+
+        self.channels.is_draining.send_replace(true);
+        self.apply_results(machine, now);
+    }
+
+    /// Passes what gossip has learnt about this host to the tasks that may restart the agent.
+    fn publish_join_results(&self, gossip: &Gossip) {
+        let refused_epoch = gossip.refused_epoch();
+        if *self.channels.refused_epoch.borrow() != refused_epoch {
+            self.channels.refused_epoch.send_replace(refused_epoch);
+        }
+
+        let alias_seeds = gossip.alias_seeds();
+        if *self.channels.addresses.alias_seeds.borrow() != alias_seeds {
+            self.channels
+                .addresses
+                .alias_seeds
+                .send_replace(alias_seeds);
+        }
+    }
+
+    /// Passes the verdict on the advertised address to bootstrap, to the status, and to the task that restarts the agent.
+    /// Returns true if the agent may be about to move.
+    fn watch_bridge(&mut self, machine: &mut Machine, now: Instant) -> bool {
+        let Some(watch) = &mut self.bridge_watch else {
+            return false;
+        };
+        let verdict = watch.update(machine, &self.providers.current().providers, now);
+
+        let is_pending = matches!(verdict, BridgeVerdict::Undecided | BridgeVerdict::Move(_));
+        machine.await_address(is_pending);
+        self.operator
+            .set_unreached(verdict == BridgeVerdict::Unreached);
+        if let BridgeVerdict::Move(addr) = verdict {
+            self.channels
+                .addresses
+                .outer_address
+                .send_replace(Some(addr));
+        }
+        is_pending || verdict == BridgeVerdict::Unverified
+    }
+
+    /// Stores the latest observation of the local server.
+    pub(crate) fn update_server(&mut self, latest: PolledServerStatus, now: Instant) {
+        let has_changed = self
+            .server
+            .as_ref()
+            .is_none_or(|last| last.index != latest.index);
+        if has_changed {
+            self.refresh(now);
+        }
+        self.server = Some(Arc::new(latest));
+    }
+
+    /// Gossips the version of the installed server, without waiting for the next snapshot.
+    pub(crate) fn announce_installed_version(&self, machine: &mut Machine, now: Instant) {
+        self.operator.announce_installed_version(machine, now);
+    }
+
+    /// Returns true if the latest poll could not tell whether the server is up.
+    pub(crate) fn is_poll_inconclusive(&self) -> bool {
+        self.operator.is_poll_inconclusive()
+    }
+
+    /// Stores the planners' shared state.
+    pub(crate) fn update_shared(&mut self, latest: &SharedState, now: Instant) {
+        if self.operator.record_shared(latest) {
+            self.refresh(now);
+        }
+    }
+
+    /// Returns true if a refresh is due, or a change that need not wait for others. None waits if it concerns the cluster,
+    /// or if it `is_awaited` by a client whose next read must show it.
+    pub(crate) fn is_due(&self, machine: &Machine, is_awaited: bool, now: Instant) -> bool {
+        let concerns_cluster = self.has_cluster_news(machine)
+            && (machine.founding().cluster.is_some() || self.latest.founding.cluster.is_some());
+        let may_publish = is_awaited || concerns_cluster || now >= self.schedule.paused_until();
+        now >= self.refresh_at || (may_publish && self.has_change(machine, now))
+    }
+
+    /// Returns true if the agent's state has changed since it was last published.
+    pub(crate) fn has_change(&self, machine: &Machine, now: Instant) -> bool {
+        self.is_outdated(machine) || self.has_discovery_news() || self.is_view_due(now)
+    }
+
+    /// Records how long it took to publish the change in the latest snapshot.
+    pub(crate) fn record_change(&mut self, duration: Duration) {
+        let members = self.latest.membership.members.len();
+        self.schedule
+            .record_change(self.latest.taken, duration, members);
+    }
+
+    /// Schedules the next refresh, and returns true if this one needs a snapshot.
+    pub(crate) fn begin_refresh(&mut self, machine: &Machine, now: Instant) -> bool {
+        self.refresh_at = now + REFRESH_INTERVAL;
+
+        // The operator's rules, and the view, tell the time by the snapshots.
+        let has_server = self.server.is_some() || machine.founding().server.is_some();
+        let tracker = &self.view.tracker;
+        let is_view_busy =
+            !tracker.current().is_complete() || tracker.is_probing() || self.is_view_due(now);
+        if has_server || is_view_busy || self.is_outdated(machine) {
+            self.schedule.record_activity(now);
+        }
+
+        let taken = self.latest.taken;
+        let members = machine.membership().members.len();
+        let has_operator_news = self.operator.take_news(machine);
+        has_operator_news || self.has_discovery_news() || self.schedule.is_due(taken, members, now)
+    }
+
+    fn is_view_due(&self, now: Instant) -> bool {
+        let deadlines = [self.view.next_update(), self.server_changes.deadline()];
+        deadlines.into_iter().flatten().any(|at| at <= now)
+    }
+
+    /// A provider's poll gets a snapshot, but does not end the fleet's rest.
+    fn has_discovery_news(&self) -> bool {
+        self.latest.discovery.index != self.providers.current().index
+    }
+
+    fn is_outdated(&self, machine: &Machine) -> bool {
+        let last = &self.latest;
+        last.membership.index != self.view.tracker.members_index(machine.membership())
+            || self.has_cluster_news(machine)
+    }
+
+    fn has_cluster_news(&self, machine: &Machine) -> bool {
+        self.latest.founding.index != machine.founding().index
+            || self.latest.quorum.index != machine.quorum().index
+    }
+
+    /// Publishes the agent's state and logs what has changed since the last time. `leave_by` is the leave deadline, if
+    /// the agent is leaving.
+    pub(crate) fn publish(
+        &mut self,
+        machine: &Machine,
+        mut quotas: Vec<QuotaUsage>,
+        writes: StateWriteStats,
+        leave_by: Option<Instant>,
+        now: Instant,
+    ) {
+        quotas.extend(dial_usage(machine.gossip().dial_use()));
+        let last = self.latest.clone();
+        let server = self.server.clone();
+        let mut next = Snapshot {
+            budgets: quotas,
+            writes,
+            notices: last.notices.clone(),
+            ..snapshot(
+                machine,
+                &self.about,
+                self.providers.current(),
+                server,
+                leave_by,
+                now,
+            )
+        };
+
+        let has_new_view = if next.leaving {
+            self.view.stop();
+            false
+        } else {
+            self.view.update(
+                machine,
+                &self.channels,
+                &self.operator.confirmed_servers(),
+                now,
+            )
+        };
+        let view = self.view.tracker.current().clone();
+        Arc::make_mut(&mut next.membership).index =
+            self.view.tracker.members_index(machine.membership());
+
+        let Assessment {
+            status,
+            notices: operator_notices,
+            has_changed: has_new_status,
+        } = self.operator.assess(&next, &view, now);
+        let servers = self.list_servers(&next, machine, &view);
+
+        let mut notices = self.differ.diff(&last, &next, &status);
+        notices.extend(operator_notices);
+        // A list of voters can be known while the agent is still joining, but may yet grow.
+        let list = view.members().and(servers.list.as_ref().ok());
+        notices.extend(
+            self.server_changes
+                .poll(list, self.view.tracker.activity(), &next),
+        );
+        for received in self.channels.user_events.received.send_replace(Vec::new()) {
+            let sender = next.membership.members.get(&received.sender);
+            notices.push(Event::of_user(received, sender, now));
+        }
+        let new_events = record_notices(notices, &mut next);
+
+        let mut member_versions = last.versions.clone();
+        if last.membership.index != next.membership.index {
+            member_versions = versions(machine);
+            log_changes(&last.membership, &next.membership);
+        }
+        // These log the operator's findings, and each reason to wait that has lasted for a few seconds.
+        self.operator.log_findings(&status, now);
+        self.reasons.update(&next, now);
+        directive_log::log_new(&last, &next);
+
+        let has_new_answers = has_new_view || has_new_status || servers.index != last.servers.index;
+        let full = FullSnapshot {
+            public: Arc::new(next),
+            view,
+            servers,
+            versions: member_versions,
+            voter_list: machine.voter_list().clone(),
+        };
+        self.replace_snapshot(full, has_new_answers);
+
+        self.handlers.dispatch(new_events, &self.latest);
+    }
+
+    fn list_servers(&mut self, next: &Snapshot, machine: &Machine, view: &View) -> ShownServers {
+        if next.leaving {
+            return self.latest.servers.clone();
+        }
+
+        let list = if member_servers::applies(next, machine.voter_list().source, view) {
+            member_servers::list(next, view)
+        } else {
+            self.operator.usable_servers(next, view)
+        };
+        self.latest.servers.next(list, view)
+    }
+
+    fn replace_snapshot(&mut self, next: FullSnapshot, has_new_answers: bool) {
+        // A reader that waits for a change is not woken for a refresh.
+        let wakes_readers = has_new_answers || has_changed(&self.latest, &next);
+        if has_new_answers {
+            self.schedule.record_activity(next.taken);
+        }
+
+        self.latest = Arc::new(next);
+        self.channels.latest.send_replace(Some(self.latest.clone()));
+        self.snapshots.send_if_modified(|current| {
+            *current = self.latest.public.clone();
+            wakes_readers
+        });
+
+        // The new status is announced only now that its snapshot can be read.
+        self.operator.publish_status(&self.about);
+    }
+}
+
+/// Logs the notices and adds them to the history in `next`. Returns those for the handlers.
+fn record_notices(notices: Vec<Event>, next: &mut Snapshot) -> Vec<Arc<Event>> {
+    let mut new_events = Vec::new();
+    for notice in notices {
+        let notice = Arc::make_mut(&mut next.notices).add(notice);
+        // A notice about something that happened before this agent started is kept in the history, but not logged.
+        if !notice.is_past {
+            let since = next.about.started.wall_at(notice.since);
+            notice.log(&humantime::format_rfc3339_seconds(since).to_string());
+            new_events.push(notice);
+        }
+    }
+    new_events
+}
+
+/// Returns true if `next` is more than a periodic refresh of `last`.
+fn has_changed(last: &Snapshot, next: &Snapshot) -> bool {
+    last.membership.index != next.membership.index
+        || last.quorum.index != next.quorum.index
+        || last.founding.index != next.founding.index
+        || last.discovery.index != next.discovery.index
+        || last.notices.last() != next.notices.last()
+        || server_index(last) != server_index(next)
+        || last.joined != next.joined
+        || last.leaving != next.leaving
+}
+
+/// Returns the agent version of each member that reports one.
+fn versions(machine: &Machine) -> Arc<MemberVersions> {
+    let ids = machine.membership().members.keys();
+    let versions = ids.filter_map(|id| {
+        let version = machine.gossip().agent_version(*id)?;
+        Some((*id, version.clone()))
+    });
+    Arc::new(versions.collect())
+}
+
+fn server_index(snapshot: &Snapshot) -> Option<u64> {
+    snapshot.server.as_ref().map(|server| server.index)
+}
+
+/// Builds a read-only view of the agent's current state. The quotas, the write statistics and the notices are left
+/// empty for the caller to fill in.
+fn snapshot(
+    machine: &Machine,
+    about: &Arc<AgentStartupInfo>,
+    discovery: &Arc<Discovery>,
+    server: Option<Arc<PolledServerStatus>>,
+    leave_by: Option<Instant>,
+    now: Instant,
+) -> Snapshot {
+    Snapshot {
+        about: about.clone(),
+        membership: Arc::new(machine.membership().clone()),
+        quorum: Arc::new(machine.quorum().clone()),
+        founding: Arc::new(machine.founding().clone()),
+        discovery: discovery.clone(),
+        server,
+        counters: machine.counters(),
+        budgets: Vec::new(),
+        writes: StateWriteStats::default(),
+        notices: Arc::default(),
+        encryption: machine.secrecy(),
+        joined: machine.gossip().joined(),
+        leaving: leave_by.is_some(),
+        taken: now,
+    }
+}
+
+/// Describes the limits on outgoing TCP requests as quotas, for the metrics.
+fn dial_usage(stats: DialStats) -> [QuotaUsage; 2] {
+    let in_flight = QuotaUsage {
+        name: "dials",
+        used: stats.in_flight,
+        limit: DialStats::MAX_IN_FLIGHT,
+        refused: 0,
+    };
+    let waiting = QuotaUsage {
+        name: "dials_waiting",
+        used: stats.waiting,
+        limit: DialStats::MAX_WAITING,
+        refused: stats.given_up,
+    };
+    [in_flight, waiting]
+}
+
+/// Logs at debug level each member that is new or has restarted or has a new status. The events reported to operators
+/// summarise the same changes.
+fn log_changes(before: &Membership, after: &Membership) {
+    if !tracing::enabled!(target: MEMBERS_LOG_TARGET, tracing::Level::DEBUG) {
+        return;
+    }
+
+    for (id, member) in &after.members {
+        let name = &member.name;
+        let addr = member.addr;
+        let status = member.status;
+
+        let Some(known) = before.members.get(id) else {
+            tracing::debug!(target: MEMBERS_LOG_TARGET, %name, %id, %addr, %status, "member");
+            continue;
+        };
+        if known.status != status || known.epoch != member.epoch {
+            tracing::debug!(
+                target: MEMBERS_LOG_TARGET,
+                %name, %id, %addr, %status, was = %known.status,
+                "member"
+            );
+        }
+    }
+}

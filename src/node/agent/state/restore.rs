@@ -1,0 +1,84 @@
+//! Gives a new state machine what the previous run has left, before its first input.
+
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, Ipv6Addr, SocketAddr},
+    time::Instant,
+};
+
+use chronik_core::{
+    bootstrap::SeedGate,
+    gossip::{self, Gossip, Settings},
+    machine::Machine,
+    node::NodeId,
+};
+use chronik_servers::{Driver, Recovery};
+
+use super::load::StateOnDisk;
+use crate::{
+    config::Config,
+    retry_join::ProviderPoller,
+    snapshot::{AgentStartupInfo, Clock},
+    storage::state_dir::{StateDir, recovery},
+};
+
+/// Starts gossip with the ids of the cached peers, before any provider has answered.
+pub(crate) fn start_gossip(
+    settings: Settings,
+    config: &Config,
+    remembered: &BTreeMap<SocketAddr, NodeId>,
+    now: Instant,
+) -> Result<Gossip, gossip::MetadataTooLarge> {
+    let has_providers = !config.retry_join.is_empty();
+
+    let mut gossip = Gossip::new(settings, now)?;
+    gossip.remember(remembered, has_providers, now);
+    Ok(gossip)
+}
+
+/// Tells a new state machine what it must know before its first input.
+pub(crate) fn prepare_machine(
+    machine: &mut Machine,
+    config: &Config,
+    about: &AgentStartupInfo,
+    pollers: &[ProviderPoller],
+    on_disk: StateOnDisk,
+) {
+    let now = about.started.instant;
+    // The change indexes differ from those of earlier runs, so a long poll from before a restart returns at once.
+    machine.offset_indexes(about.index_base());
+
+    let providers: Vec<_> = pollers.iter().map(ProviderPoller::seeds).collect();
+    machine.set_providers(&providers, now);
+
+    let is_dual_stack = about.bound.ip() == IpAddr::V6(Ipv6Addr::UNSPECIFIED);
+    if config.seed_gate == SeedGate::Strict && is_dual_stack {
+        // The strict gate needs a response from every reachable seed, and this socket reaches IPv4 and IPv6 ones.
+        machine.await_both_families();
+    }
+
+    match on_disk {
+        StateOnDisk::Saved => {}
+        StateOnDisk::Unsaved => machine.note_unsaved_epoch(),
+        StateOnDisk::Unused(fault) => machine.handle_fault(fault, now),
+    }
+}
+
+/// Continues a `voters recover` request from before the restart, if it takes effect at the server's next start.
+pub(crate) fn restore_recovery(
+    machine: &mut Machine,
+    state: &StateDir,
+    driver: Option<&dyn Driver>,
+    started: Clock,
+) {
+    let needs_start =
+        driver.is_some_and(|driver| driver.kind().facts().recovery == Some(Recovery::Start));
+    let stored = recovery::load(state, started.wall);
+
+    if needs_start && let Some((request, has_expired)) = stored {
+        machine
+            .bootstrap()
+            .restore_recovery(request, has_expired, started.instant);
+        machine.finish_input(started.instant);
+    }
+}

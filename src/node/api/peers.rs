@@ -1,0 +1,72 @@
+//! Defines the request and response bodies of `/v1/peers`, and of the routes that change the seats.
+
+use chronik_core::bootstrap::ClusterId;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// This host's seat, and the hosts of all seats.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Peers {
+    /// The id of the agents' cluster.
+    pub(crate) cluster_id: ClusterId,
+    /// This host's seat, counted from 1. Its successor inherits it.
+    pub seat: u32,
+    /// This host's member number, which no other member ever has.
+    pub(crate) ordinal: u32,
+    /// True if this host creates the cluster. Its server must first report data to `PUT /v1/server`.
+    pub(crate) create: bool,
+    /// One peer for each seat, including this host, in the order of the seats.
+    pub(crate) peers: Vec<Peer>,
+}
+
+/// The present or last holder of a seat.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "SeatHolder")]
+pub(crate) struct Peer {
+    /// The seat, counted from 1.
+    pub(crate) seat: u32,
+    /// The holder's member number.
+    pub(crate) ordinal: u32,
+    /// The holder's node name, or its id if the name is no longer known.
+    pub(crate) name: String,
+    /// The holder's last IP address. An IPv6 address has brackets, so that a port can follow it.
+    pub(crate) host: String,
+    /// The state of the holder's agent.
+    pub(crate) status: PeerStatus,
+}
+
+/// The state of a seat's holder.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+#[schemars(rename = "SeatStatus")]
+pub(crate) enum PeerStatus {
+    /// Its agent responds.
+    Alive,
+    /// Its agent does not respond, but may return.
+    Down,
+    /// It is permanently gone, and the seat waits for a successor.
+    Gone,
+}
+
+/// The request body of `POST /v1/peers/creator`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CreatorRequest {
+    /// True to go on although a server has reported data, or another live host is the creator.
+    #[serde(default)]
+    pub i_will_lose_data: bool,
+}
+
+/// The request body of `POST /v1/voters/renew`, an empty object.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct RenewRequest {}
+
+/// The response to `POST /v1/voters/renew`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RenewResponse {
+    /// True if this request has started a new list; false if most voters were alive, so that nothing has changed.
+    pub renewed: bool,
+    /// The names of the voters, in the order of their seats.
+    pub voters: Vec<String>,
+}

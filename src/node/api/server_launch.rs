@@ -1,0 +1,35 @@
+//! Defines the request and response bodies of `/v1/server/launch`.
+
+use std::collections::BTreeMap;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+pub const LAUNCH_PATH: &str = "/v1/server/launch";
+
+/// How `exec` has started the server that it supervises.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct LaunchReport {
+    /// Differs from one start to the next.
+    pub id: u32,
+    /// The peer address that the server was given for each member number.
+    pub peers: BTreeMap<u16, String>,
+    /// True if it has started empty in an existing cluster.
+    #[serde(default)]
+    pub is_joining: bool,
+    /// True if it has the settings that `--auto-replace` relies on.
+    #[serde(default)]
+    pub has_replacement_settings: bool,
+    /// True while `exec` would stop it if another server failed.
+    #[serde(default)]
+    pub is_copy_unconfirmed: bool,
+    /// The `restart_for` that has caused this start; null if none has.
+    pub restarted_for: Option<String>,
+}
+
+/// The response to `PUT /v1/server/launch`.
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct LaunchInstruction {
+    /// The purpose for which the launcher must restart the server now; null if it must not.
+    pub restart_for: Option<String>,
+}

@@ -1,0 +1,620 @@
+//! Provides the in-process client of a running agent, which reads the latest snapshot and sends commands.
+
+mod config_command;
+mod error;
+pub mod live_config;
+mod membership_command;
+pub(crate) mod operator_requests;
+pub(crate) mod peers_link;
+pub(crate) mod planner_link;
+mod request_methods;
+pub(crate) mod server_metrics;
+pub(crate) mod user_event_link;
+
+use std::{collections::BTreeSet, convert::Infallible, net::SocketAddr, sync::Arc, time::Instant};
+
+use chronik_core::{
+    bootstrap::{
+        ClusterId, DataLoss, Decision, EstablishedReport, ForgetRefused, GoneTarget,
+        OverrideRefused, ReportRefused, ResetRefused, ResolveRefused, ServerId, ServerReport,
+        VouchRefused,
+    },
+    node::{NodeId, PersonName},
+    wire::{KeyChange, Keyring, MemberKeys},
+};
+use chronik_servers::PolledServerStatus;
+use tokio::sync::{mpsc, oneshot, watch};
+
+use crate::{
+    api::status::ClusterStatus,
+    operator::{state::OperatorState, status::report},
+    snapshot::{FullSnapshot, Snapshot},
+    storage::location::request::{CloneRequest, CloneTask},
+};
+
+pub use self::{
+    config_command::ConfigureCommand,
+    error::{HandleError, Stopped, Unwritten},
+    membership_command::MembershipRpcCommand,
+};
+
+/// The reply channel for a command that must be persisted. `R` is the error type if the command is rejected.
+pub type Reply<T, R = Infallible> = oneshot::Sender<Result<T, HandleError<R>>>;
+
+/// A request to the agent's event loop.
+#[derive(Debug)]
+pub enum Command {
+    /// Contact these addresses now, and retry each for an hour until an agent answers.
+    Join {
+        /// The gossip addresses to contact.
+        addrs: Vec<SocketAddr>,
+        /// The outcome for each address, sent once all attempts have finished.
+        reply: oneshot::Sender<Vec<JoinOutcome>>,
+    },
+    /// Record the local server's id and whether it has data. When repeated, this serves as the server's heartbeat.
+    Attest {
+        /// The local server's id and data status.
+        report: ServerReport,
+        /// The reply, sent once the server's status is processed and, if necessary, persisted.
+        reply: Reply<()>,
+    },
+    /// Get the decision on how the local server should start: wait, bootstrap a new cluster, join or resume. A decision
+    /// to bootstrap is recorded on disk before it is returned.
+    Ask {
+        /// The server's id, if it provides one.
+        server_id: Option<ServerId>,
+        /// The decision on how the server should start, sent once the request is recorded on disk.
+        reply: Reply<Decision>,
+    },
+    /// Record that the local server is about to be started.
+    Begin {
+        /// The local server's current id and data status.
+        report: ServerReport,
+        /// The decision on how the server should start (such as bootstrap, join or resume), sent once the start is
+        /// recorded on disk.
+        reply: Reply<Decision>,
+    },
+    /// Withdraw the cluster id and voter list that this agent published for its local server.
+    Retract {
+        /// The reply, sent once the withdrawal is on disk.
+        reply: Reply<()>,
+    },
+    /// Publish the result of the latest poll of the local server, such as its leader and member list.
+    See {
+        /// The server's state, to be published as part of the agent's state.
+        seen: Box<PolledServerStatus>,
+        /// True if the server failed several polls in a row, or is in the wrong cluster.
+        is_silent: bool,
+        /// The voter list that the local server reports, if it has persistently differed from the list that the agent
+        /// has on record.
+        list: Option<EstablishedReport>,
+    },
+    /// Exchange a request with other agents about the members of the server's cluster, such as adding or removing a
+    /// voter.
+    Council(MembershipRpcCommand),
+    /// A request caused by a configuration change.
+    Configure(ConfigureCommand),
+    /// An operator's command that resolves a split brain, in which several clusters have the same name. It either keeps
+    /// one cluster and gives up the others, or gives up that one.
+    Resolve {
+        /// The id of the cluster to keep or retire.
+        cluster_id: ClusterId,
+        /// The operator's choice: keep or retire.
+        verdict: ClusterResolution,
+        /// The operator's name, if given.
+        by: Option<PersonName>,
+        /// The reply, sent once the operator's command is persisted or rejected.
+        reply: Reply<(), ResolveRefused>,
+    },
+    /// An operator's command that declares a node or address permanently gone.
+    Vouch {
+        /// The node or address that is gone.
+        gone: GoneTarget,
+        /// The operator's name, if given.
+        by: Option<PersonName>,
+        /// The reply, sent once the operator's command is persisted or rejected.
+        reply: Reply<(), VouchRefused>,
+    },
+    /// An operator's command to remove a failed or departed member from every node's member list.
+    Forget {
+        /// The member to remove.
+        id: NodeId,
+        /// The operator's name, if given.
+        by: Option<PersonName>,
+        /// The reply, sent once the removal is persisted or rejected. It is true if the removed member may have voted
+        /// in bootstrap, and therefore still counts towards the maximum number of servers.
+        reply: Reply<bool, ForgetRefused>,
+    },
+    /// Record that the local server's cluster is running, and store its voter list.
+    Establish {
+        /// The cluster's id and voters, as reported by the server.
+        report: EstablishedReport,
+        /// The reply, sent once the voter list is persisted or rejected.
+        reply: Reply<(), ReportRefused>,
+    },
+    /// An operator's command that forces a new cluster to be bootstrapped, with the given nodes as its initial members.
+    Override {
+        /// The nodes that will bootstrap the new cluster.
+        founders: BTreeSet<NodeId>,
+        /// The operator's consent to data loss, required if a cluster has already formed.
+        data_loss: DataLoss,
+        /// The operator's name, if given.
+        by: Option<PersonName>,
+        /// The new cluster's id.
+        reply: Reply<ClusterId, OverrideRefused>,
+    },
+    /// An operator's request that this node forget its cluster and restart as a new node.
+    Reset {
+        /// The operator's consent to data loss, required if the cluster has already formed.
+        data_loss: DataLoss,
+        /// The operator's name, if given.
+        by: Option<PersonName>,
+        /// The new node id, under which the agent restarts.
+        reply: Reply<NodeId, ResetRefused>,
+    },
+    /// Replace the gossip keyring, or record why the key file could not be loaded.
+    SetKeyring {
+        /// The new keyring, or the load error.
+        keyring: Result<Keyring, String>,
+        /// The reply, sent once the keyring is in use.
+        reply: oneshot::Sender<()>,
+    },
+    /// Ask every member for the state of its keyring.
+    Keys {
+        /// A keyring change for each member to apply first.
+        change: Option<KeyChange>,
+        /// The members' responses, sent once all have arrived; `None` if gossip is not encrypted.
+        reply: oneshot::Sender<Option<Vec<MemberKeys>>>,
+    },
+    /// Leave the cluster at the current address, in order to rejoin at a new one.
+    Move,
+    /// Leave the cluster gracefully and stop.
+    Leave {
+        /// The reply, sent once the leave has been announced.
+        reply: oneshot::Sender<()>,
+    },
+}
+
+/// An operator's choice to keep or abandon a cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ClusterResolution {
+    /// Keep this cluster, and retire all others with the same name.
+    Keep,
+    /// Give up this cluster.
+    Over,
+}
+
+/// The outcome of a join attempt to one address.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct JoinOutcome {
+    /// The address that was contacted.
+    pub addr: SocketAddr,
+    /// The error, or `None` on success. Reaching this node itself counts as a failure.
+    pub error: Option<String>,
+}
+
+/// The connection to the task that holds back a possible copy.
+#[derive(Debug, Clone)]
+pub(crate) struct QuarantineLink {
+    /// The operator's requests, each with the channel for its refusal.
+    pub(crate) requests: mpsc::Sender<(CloneRequest, oneshot::Sender<Result<(), String>>)>,
+    pub(crate) task: Option<CloneTask>,
+}
+
+/// What the event loop and the other tasks exchange, apart from commands.
+#[derive(Debug, Default)]
+pub(crate) struct LoopChannels {
+    /// `None` if an embedder has created the handle, and publishes the snapshots itself.
+    pub(crate) latest: watch::Sender<Option<Arc<FullSnapshot>>>,
+    /// True if the agent has DNS or a handler, or has been asked for the servers or the event stream.
+    pub(crate) has_clients: watch::Sender<bool>,
+    pub(crate) user_events: user_event_link::UserEventLink,
+    /// What the polls of each provider have shown, in the configured order.
+    pub(crate) seeds: watch::Sender<Vec<Arc<chronik_core::discovery::ProviderSeeds>>>,
+    /// When gossip last asked for current seeds, because an unknown node answered at one.
+    pub(crate) seed_poll_requested: watch::Sender<Option<Instant>>,
+    /// This run's start timestamp, once a peer has refused it as too far in the future.
+    pub(crate) refused_epoch: watch::Sender<Option<chronik_core::node::Epoch>>,
+    pub(crate) addresses: AddressChannels,
+    /// The checks of `--endpoint-check` and their results, which the event loop announces.
+    pub(crate) endpoint_checks: watch::Sender<crate::services::own_checks::OwnChecks>,
+    /// The addresses of the hosts that this agent's endpoints name.
+    pub(crate) resolved_names: watch::Sender<chronik_core::view::endpoint_ips::ResolvedNames>,
+    /// True while this host is drained, which the event loop announces.
+    pub(crate) is_draining: watch::Sender<bool>,
+    /// This host's zone, region and tags from `copy_tags`, which the event loop announces.
+    pub(crate) cloud_tags: watch::Sender<chronik_core::node::Tags>,
+    /// Makes the event loop announce a change now, instead of with its next snapshot.
+    pub(crate) refresh: tokio::sync::Notify,
+    /// True once the startup probe has passed, or if this node has run before.
+    pub(crate) has_started_up: watch::Sender<bool>,
+    /// An operator's latest request to change the voters of a cluster without a server.
+    pub(crate) succession_request:
+        watch::Sender<Option<chronik_core::succession::SuccessionRequest>>,
+    /// The value of `--replace-failed`, from the start and from each reload; `None` for `never`.
+    pub(crate) replace_after: watch::Sender<Option<std::time::Duration>>,
+    /// True once `leave --for-good` has run, which the event loop announces.
+    pub(crate) is_retiring: watch::Sender<bool>,
+    /// The progress of `clone detach`, which the event loop announces.
+    pub(crate) detach: watch::Sender<Option<&'static str>>,
+}
+
+/// What the event loop has learned about the addresses that may lead to this agent.
+#[derive(Debug, Default)]
+pub(crate) struct AddressChannels {
+    /// The seeds that have led to an agent with another address, as a load balancer does.
+    pub(crate) alias_seeds: watch::Sender<BTreeSet<SocketAddr>>,
+    /// The address of the host, once it appears that a container bridge hides the advertised one.
+    pub(crate) outer_address: watch::Sender<Option<SocketAddr>>,
+}
+
+/// A cheaply cloneable handle for querying and controlling a running agent.
+#[derive(Debug, Clone)]
+pub struct Handle {
+    snapshots: watch::Receiver<Arc<Snapshot>>,
+    commands: mpsc::Sender<Command>,
+    pub(crate) channels: Arc<LoopChannels>,
+    pub(crate) quarantine: watch::Sender<Option<QuarantineLink>>,
+    /// Set with `--server api`.
+    pub(crate) status_link: Option<chronik_servers::StatusLink>,
+    pub(crate) peers: peers_link::PeersLink,
+    pub(crate) operator: Arc<OperatorState>,
+}
+
+impl Handle {
+    /// Creates a handle from the channels that carry an agent's published state and its commands.
+    pub fn new(snapshots: watch::Receiver<Arc<Snapshot>>, commands: mpsc::Sender<Command>) -> Self {
+        Self {
+            snapshots,
+            commands,
+            channels: Arc::default(),
+            quarantine: watch::Sender::default(),
+            status_link: None,
+            peers: peers_link::PeersLink::default(),
+            operator: Arc::default(),
+        }
+    }
+
+    /// Returns the agent's latest published state.
+    pub fn snapshot(&self) -> Arc<Snapshot> {
+        self.snapshots.borrow().clone()
+    }
+
+    /// Returns the latest state with its private parts. A response takes all that it needs from one of these.
+    pub(crate) fn full_snapshot(&self) -> Arc<FullSnapshot> {
+        let latest = self.channels.latest.borrow().clone();
+        latest.unwrap_or_else(|| Arc::new(FullSnapshot::new(self.snapshot())))
+    }
+
+    /// Returns a receiver that is notified of each change to the published state.
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Arc<Snapshot>> {
+        self.snapshots.clone()
+    }
+
+    /// Returns the response to `GET /v1/status`.
+    pub(crate) fn status(&self, snapshot: &FullSnapshot) -> ClusterStatus {
+        report::current(&self.operator, snapshot)
+    }
+
+    /// Returns the status as the rules describe it, with the state of each host.
+    pub(crate) fn assess(&self, snapshot: &FullSnapshot) -> chronik_rules::status::Status {
+        report::assess(&self.operator, snapshot)
+    }
+
+    /// Returns whose list of voters counts.
+    pub(crate) fn voter_list(&self) -> chronik_core::succession::VoterListReport {
+        self.full_snapshot().voter_list.clone()
+    }
+
+    /// Returns the change index of the planners' verdict.
+    pub(crate) fn verdict_index(&self) -> u64 {
+        self.operator.verdict_index()
+    }
+
+    /// Returns the members and endpoints that clients can use, and whether those are all.
+    pub(crate) fn view(&self) -> Arc<chronik_core::view::View> {
+        self.full_snapshot().view.clone()
+    }
+
+    pub(crate) fn server_metrics(&self) -> server_metrics::ServerMetrics {
+        self.operator.server_metrics()
+    }
+
+    /// Returns true if the history of membership changes says why the local server was removed.
+    fn is_removal_recorded(&self) -> bool {
+        self.operator.is_removal_recorded(self.snapshot().about.id)
+    }
+
+    /// Waits for the agent's published state to satisfy `ready`, which it may do already.
+    ///
+    /// # Errors
+    /// `Stopped` if the agent stops first.
+    pub async fn wait_for(
+        &self,
+        mut ready: impl FnMut(&Snapshot) -> bool,
+    ) -> Result<Arc<Snapshot>, Stopped> {
+        let mut snapshots = self.snapshots.clone();
+        let mut operator_state = self.operator.subscribe();
+
+        loop {
+            let snapshot = snapshots.borrow_and_update().clone();
+            if ready(&snapshot) {
+                return Ok(snapshot);
+            }
+
+            // `ready` may read the operator's state too, so a change there is also a reason to check again.
+            tokio::select! {
+                changed = snapshots.changed() => changed.map_err(|_| Stopped)?,
+                Ok(()) = operator_state.changed() => {}
+            }
+        }
+    }
+
+    /// Waits until the agents have decided how the local server should start, and that decision is on disk. Never
+    /// returns [`Decision::Wait`]; in the meantime, [`Self::snapshot`] shows what the agent is waiting for.
+    ///
+    /// Call this only on the server's behalf. A decision to bootstrap is recorded as delivered, so that a server that
+    /// later loses its data does not bootstrap again.
+    ///
+    /// Call it again after every restart: once [`Self::establish`] has reported the cluster, [`Decision::Bootstrap`]
+    /// becomes [`Decision::Resume`].
+    ///
+    /// # Errors
+    /// Fails if the agent stops first, or if the disk write fails.
+    pub async fn decision(&self) -> Result<Decision, HandleError<Infallible>> {
+        let is_wait = |decision: &Decision| matches!(decision, Decision::Wait { .. });
+        loop {
+            let decided = self
+                .wait_for(|snapshot| !is_wait(&snapshot.founding.decision))
+                .await?;
+            let decision = decided.founding.decision.clone();
+            if !matches!(decision, Decision::Bootstrap(_)) {
+                return Ok(decision);
+            }
+
+            // Asking records the decision as delivered. It may have become `Wait` again in the meantime.
+            let recorded = self.ask_decision(None).await?;
+            if !is_wait(&recorded) {
+                return Ok(recorded);
+            }
+        }
+    }
+
+    /// Tries to join the agents at `addrs` now. Returns the outcome for each address.
+    ///
+    /// # Errors
+    /// `Stopped` if the agent has stopped.
+    pub async fn join(&self, addrs: Vec<SocketAddr>) -> Result<Vec<JoinOutcome>, Stopped> {
+        self.send_command(|reply| Command::Join { addrs, reply })
+            .await
+    }
+
+    /// Tells the agent the local server's id and whether it has data. When repeated, this serves as the server's
+    /// heartbeat.
+    ///
+    /// # Errors
+    /// `Stopped` if the agent has stopped. A failed disk write is not an error here; if it matters, the decision
+    /// reports a `fault`.
+    pub async fn attest(&self, report: ServerReport) -> Result<(), Stopped> {
+        // The report is repeated every few seconds, so one failed write does not lose it.
+        self.send_command(|reply| Command::Attest { report, reply })
+            .await
+            .map(|_: Result<(), HandleError<Infallible>>| ())
+    }
+
+    /// Returns the current decision on how the local server should start, and records that the server has been given
+    /// it. `server_id` is the server's own id, if it has one.
+    ///
+    /// # Errors
+    /// Fails if the agent has stopped or a needed write fails. The decision must then not be passed to the server.
+    pub async fn ask_decision(
+        &self,
+        server_id: Option<ServerId>,
+    ) -> Result<Decision, HandleError<Infallible>> {
+        self.send_command(|reply| Command::Ask { server_id, reply })
+            .await?
+    }
+
+    /// Records that the local server is about to start, and returns the decision on how it should start, such as
+    /// bootstrap, join or resume.
+    ///
+    /// # Errors
+    /// Fails if the agent has stopped or a needed write fails. The server must then not be started.
+    pub async fn begin(&self, report: ServerReport) -> Result<Decision, HandleError<Infallible>> {
+        self.send_command(|reply| Command::Begin { report, reply })
+            .await?
+    }
+
+    /// Withdraws the cluster id and voter list that this agent published for its local server.
+    ///
+    /// # Errors
+    /// Fails if the agent has stopped or the disk write fails.
+    pub async fn retract(&self) -> Result<(), HandleError<Infallible>> {
+        self.send_command(|reply| Command::Retract { reply })
+            .await?
+    }
+
+    /// Publishes the result of the latest poll of the local server, such as its leader and member list.
+    ///
+    /// # Errors
+    /// `Stopped` if the agent has stopped.
+    pub async fn see(
+        &self,
+        seen: PolledServerStatus,
+        is_silent: bool,
+        list: Option<EstablishedReport>,
+    ) -> Result<(), Stopped> {
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "the handle is outside the sans-IO core"
+        )]
+        let now = Instant::now();
+        // The operator's state gets the result directly. The event loop then marks the server as down if `is_silent` is
+        // set: it has stopped, keeps failing its polls, or is not the expected one. `list` is the server's voter list
+        // if that keeps differing from the agents'. It corrects theirs, or else causes a warning, which `None` clears.
+        self.operator.handle_poll(&seen, now);
+
+        let command = Command::See {
+            seen: Box::new(seen),
+            is_silent,
+            list,
+        };
+        self.commands.send(command).await.map_err(|_| Stopped)
+    }
+
+    /// Resolves a split brain, in which several clusters have the same name. Depending on `verdict`, either keeps the
+    /// given cluster and gives up the others, or gives up the given cluster.
+    ///
+    /// # Errors
+    /// Fails if the agent has stopped, no such cluster is active, or the disk write fails.
+    pub async fn resolve(
+        &self,
+        cluster_id: ClusterId,
+        verdict: ClusterResolution,
+        by: Option<PersonName>,
+    ) -> Result<(), HandleError<ResolveRefused>> {
+        self.send_command(|reply| Command::Resolve {
+            cluster_id,
+            verdict,
+            by,
+            reply,
+        })
+        .await?
+    }
+
+    /// Declares a node or address permanently gone, so that it no longer counts in bootstrap.
+    ///
+    /// # Errors
+    /// Fails if the agent has stopped, the node is alive or is not counted anyway, or the disk write fails.
+    pub async fn vouch(
+        &self,
+        gone: GoneTarget,
+        by: Option<PersonName>,
+    ) -> Result<(), HandleError<VouchRefused>> {
+        self.send_command(|reply| Command::Vouch { gone, by, reply })
+            .await?
+    }
+
+    /// Removes a failed or departed member from every node's member list, until it proves to be alive again. Returns
+    /// true if it still counts towards the maximum number of servers, because it may have voted in bootstrap.
+    ///
+    /// # Errors
+    /// Fails if the agent has stopped, the member is alive or unknown, or the disk write fails.
+    pub async fn forget(
+        &self,
+        id: NodeId,
+        by: Option<PersonName>,
+    ) -> Result<bool, HandleError<ForgetRefused>> {
+        self.send_command(|reply| Command::Forget { id, by, reply })
+            .await?
+    }
+
+    /// Tells the agent that the local server's cluster is running, and who its voters are.
+    ///
+    /// # Errors
+    /// Fails if the agent has stopped, the voter list contradicts known state, or the disk write fails (then retry).
+    pub async fn establish(
+        &self,
+        report: EstablishedReport,
+    ) -> Result<(), HandleError<ReportRefused>> {
+        self.send_command(|reply| Command::Establish { report, reply })
+            .await?
+    }
+
+    /// Declares the local server the only voter from now on, so that it recovers as a single-server cluster.
+    ///
+    /// # Errors
+    /// Fails if the agent has stopped, this node has no authority over the voter list, or the disk write fails.
+    pub async fn recover(&self, cluster_id: ClusterId) -> Result<(), HandleError<ReportRefused>> {
+        self.send_command(|reply| {
+            Command::Council(MembershipRpcCommand::Recover { cluster_id, reply })
+        })
+        .await?
+    }
+
+    /// Forces a new cluster to be bootstrapped with exactly these nodes as its initial members, overriding what the
+    /// agents have agreed so far. Returns the new cluster's id.
+    ///
+    /// # Errors
+    /// Fails if the agent has stopped, the override is rejected, or the disk write fails.
+    pub async fn override_founders(
+        &self,
+        founders: BTreeSet<NodeId>,
+        data_loss: DataLoss,
+        by: Option<PersonName>,
+    ) -> Result<ClusterId, HandleError<OverrideRefused>> {
+        self.send_command(|reply| Command::Override {
+            founders,
+            data_loss,
+            by,
+            reply,
+        })
+        .await?
+    }
+
+    /// Makes this node forget its cluster and restart as a new node. Returns the new node id.
+    ///
+    /// # Errors
+    /// Fails if the agent has stopped, the cluster is established and data loss is not accepted, or the write fails.
+    pub async fn reset(
+        &self,
+        data_loss: DataLoss,
+        by: Option<PersonName>,
+    ) -> Result<NodeId, HandleError<ResetRefused>> {
+        self.send_command(|reply| Command::Reset {
+            data_loss,
+            by,
+            reply,
+        })
+        .await?
+    }
+
+    /// Replaces the gossip keyring, or records why it could not be loaded. Does nothing if the agent was started
+    /// without keys.
+    ///
+    /// # Errors
+    /// `Stopped` if the agent has stopped.
+    pub async fn set_keyring(&self, keyring: Result<Keyring, String>) -> Result<(), Stopped> {
+        self.send_command(|reply| Command::SetKeyring { keyring, reply })
+            .await
+    }
+
+    /// Queries every member's keyring, after asking it to apply `change`. Members apply the change asynchronously, so
+    /// query again to confirm it. Returns `None` if the agent was started without keys.
+    ///
+    /// # Errors
+    /// `Stopped` if the agent has stopped.
+    pub async fn keys(
+        &self,
+        change: Option<KeyChange>,
+    ) -> Result<Option<Vec<MemberKeys>>, Stopped> {
+        self.send_command(|reply| Command::Keys { change, reply })
+            .await
+    }
+
+    /// Leaves the cluster at the current address, in order to rejoin at a new one.
+    pub(crate) async fn leave_to_move(&self) {
+        // If the agent has already stopped, there is nothing to move.
+        self.commands.send(Command::Move).await.ok();
+    }
+
+    /// Leaves the cluster gracefully and stops the agent.
+    ///
+    /// # Errors
+    /// `Stopped` if the agent has already stopped.
+    pub async fn leave(&self) -> Result<(), Stopped> {
+        self.send_command(|reply| Command::Leave { reply }).await
+    }
+
+    async fn send_command<T>(
+        &self,
+        command: impl FnOnce(oneshot::Sender<T>) -> Command,
+    ) -> Result<T, Stopped> {
+        let (reply, answer) = oneshot::channel();
+        self.commands
+            .send(command(reply))
+            .await
+            .map_err(|_| Stopped)?;
+        answer.await.map_err(|_| Stopped)
+    }
+}

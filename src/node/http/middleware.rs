@@ -1,0 +1,140 @@
+//! Runs the API's middleware: host and token checks before each route, and accounting after it. These are plain
+//! function calls, because each router layer would clone and box all inner layers on every request.
+
+pub(crate) mod host_check;
+pub(crate) mod request_metrics;
+pub(crate) mod token_check;
+
+use axum::{
+    Router,
+    body::Body,
+    response::{IntoResponse as _, Response},
+};
+use chronik_os::clock::now;
+use hyper::{Request, StatusCode, service::Service as _};
+use hyper_util::service::TowerToHyperService;
+use tokio::sync::Semaphore;
+
+use super::{
+    endpoints::clone,
+    listener::{ApiConnectionInfo, ListenerExposure},
+    response::{problem::Problem, unread_memory_budget},
+    routes,
+    state::Api,
+};
+use crate::api::maintenance::FLEET_LOCK_PATHS;
+
+/// The entry point for all requests, which wraps the router in the access checks and accounting.
+pub(super) struct ApiMiddleware {
+    api: Api,
+    routes: TowerToHyperService<Router>,
+    /// Limits the long polls on the `--metrics` listener, so that half of all remain for the local server.
+    public_polls: Semaphore,
+}
+
+impl ApiMiddleware {
+    pub(super) fn new(api: Api) -> Self {
+        let public_polls = Semaphore::new(api.shared.limits.long_polls.div_ceil(2));
+        Self {
+            routes: TowerToHyperService::new(routes::router(api.clone())),
+            api,
+            public_polls,
+        }
+    }
+
+    /// Checks and routes a request, and records the response in the metrics even if the request is rejected.
+    pub(super) async fn handle_request(
+        &self,
+        request: Request<Body>,
+        info: ApiConnectionInfo,
+    ) -> Response {
+        // A long poll is counted without its latency, which is mostly deliberate waiting.
+        let is_long_poll = request
+            .uri()
+            .query()
+            .is_some_and(|query| query.contains("index="));
+        let began = if is_long_poll { None } else { Some(now()) };
+
+        // The `--metrics` listener checks neither host nor token. It serves only a few read-only paths.
+        let response = if info.exposure == ListenerExposure::MetricsOnly {
+            self.route_public(request).await.into_response()
+        } else if let Some(refusal) = self.check_access(&request, info) {
+            refusal
+        } else if let Some(problem) = clone::refusal(&self.api, &request) {
+            // The agent's state may be a copy. Until that is settled, paths below `/v1/bootstrap/` and `/v1/voters/`
+            // get 409.
+            problem.into_response()
+        } else {
+            self.route(request).await
+        };
+
+        let latency = began.map(|began| began.elapsed());
+        self.api.shared.requests.record(response.status(), latency);
+        response
+    }
+
+    async fn route(&self, request: Request<Body>) -> Response {
+        let Ok(response) = self.routes.call(request).await;
+        unread_memory_budget::charge_quota(response, &self.api.shared.unread_quota)
+    }
+
+    /// Routes a request to the `--metrics` listener, whose clients are not authenticated.
+    async fn route_public(&self, request: Request<Body>) -> Result<Response, Problem> {
+        let unavailable = |detail| Problem::new(StatusCode::SERVICE_UNAVAILABLE, detail);
+
+        match request.uri().path() {
+            "/metrics" | "/livez" | "/readyz" => Ok(self.route(request).await),
+            "/v1/servers" | "/v1/servers/prometheus" => {
+                let query = request.uri().query().unwrap_or_default();
+                let is_long_poll =
+                    form_urlencoded::parse(query.as_bytes()).any(|(key, _)| key == "index");
+                if !is_long_poll {
+                    return Ok(self.route(request).await);
+                }
+
+                // These long polls have a limit of their own, so that unauthenticated clients cannot take every permit.
+                let Ok(_permit) = self.public_polls.try_acquire() else {
+                    return Err(unavailable("too many requests are waiting for a change"));
+                };
+                Ok(self.route(request).await)
+            }
+            "/v1/health" => {
+                let response = self.route(request).await;
+                if response.status() == StatusCode::SERVICE_UNAVAILABLE {
+                    // Withhold the reasons, which can quote the server's errors and the output of hooks.
+                    let detail = "the check failed; the same path on the agent's API says why";
+                    return Err(unavailable(detail));
+                }
+                Ok(response)
+            }
+            _ => {
+                let detail = "this address serves only /metrics, /livez, /readyz, /v1/health and /v1/servers";
+                Err(Problem::new(StatusCode::NOT_FOUND, detail))
+            }
+        }
+    }
+
+    /// Returns the response that rejects the request, or `None` if it may proceed.
+    fn check_access(&self, request: &Request<Body>, info: ApiConnectionInfo) -> Option<Response> {
+        let configuration = self.api.shared.configuration.now();
+        let allowed_hosts = &configuration.config.http_allow_hosts;
+        if let Err(problem) = host_check::check(request, info, allowed_hosts) {
+            return Some(problem.into_response());
+        }
+
+        // FleetLock is the protocol with which an OS updater asks to reboot. The lock is this host's turn to stop its
+        // server, so a client on another host would take the wrong turn.
+        let is_fleet_lock = FLEET_LOCK_PATHS.contains(&request.uri().path());
+        let is_over_network = info
+            .local
+            .is_some_and(|ip| !ip.to_canonical().is_loopback());
+        if is_fleet_lock && is_over_network {
+            let detail = "the lock is for the agent's own host, \
+                          so each client must call its local agent on loopback";
+            let problem = Problem::new(StatusCode::FORBIDDEN, detail);
+            return Some(problem.for_fleet_lock("invalid_request").into_response());
+        }
+
+        token_check::reject_if_unauthorized(request, info.exposure, configuration.token.as_ref())
+    }
+}

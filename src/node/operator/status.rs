@@ -1,0 +1,12 @@
+//! Combines the state of all features into the cluster's health and advice.
+
+pub(crate) mod endpoint;
+pub(super) mod finding_log;
+pub(super) mod host_checks;
+pub(crate) mod hosts_endpoint;
+mod old_backups;
+mod providers;
+pub(crate) mod report;
+pub(super) mod state;
+mod stray_hosts;
+pub(super) mod tracker;

@@ -1,0 +1,302 @@
+//! Handles `/v1/maintenance/turn`, which shows, requests and releases this host's maintenance turn.
+
+use axum::{
+    body::Body,
+    extract::State,
+    http::{HeaderMap, Uri},
+    response::Response,
+};
+use chronik_core::{
+    node::Role,
+    turn::{self, Ask, HostTurn, Purpose, RestartFacts, RestartRefusal, RestartResponse},
+};
+use chronik_os::clock::now;
+use chronik_rules::{defrag, planner::Finding, status::Code};
+use chronik_servers::LocalServerState;
+
+use crate::{
+    api::maintenance::parse_duration,
+    api::maintenance::{DEFAULT_TURN_TIMEOUT, TurnRequest, TurnStatus},
+    http::{
+        request::{body::read_json, query::Query},
+        response::{
+            IndexedResponse,
+            json::{json, ok_response},
+            problem::Problem,
+        },
+        state::Api,
+    },
+};
+
+const BODY_HINT: &str = r#"send {"owner":"patching"}"#;
+const MAX_OWNER_BYTES: usize = 256;
+const NEEDED: &str = "this host has the turn, but the quorum may now depend on its server; see `chronik-agent status`";
+const CANCELLED: &str =
+    "this request is cancelled: follow `chronik-agent status`, and ask again if the update is safe";
+const ACCEPT_COST: &str = "`chronik-agent status` names that data: accept this with --i-will-lose-data, or with the \
+                           FleetLock group i-will-lose-data";
+
+pub(crate) async fn get(
+    State(api): State<Api>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    Query::parse(&uri, &[])?;
+    let index = api.handle.operator.status.get().index;
+    Ok(IndexedResponse::with_content_etag(index, json(&status(&api))).to_response(&headers))
+}
+
+pub(crate) async fn put(
+    State(api): State<Api>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, Problem> {
+    let turn_request = read_json(&headers, body, BODY_HINT).await?;
+    let status = request(&api, turn_request)?;
+    Ok(ok_response(json(&status)))
+}
+
+/// Releases this host's turn, or only that of `owner` if the query names one. `failed` names an owner whose command has
+/// failed, which is recorded before its turn is released. With `node`, the cluster instead stops waiting for that other
+/// host.
+pub(crate) async fn delete(State(api): State<Api>, uri: Uri) -> Result<Response, Problem> {
+    let query = Query::parse(&uri, &["owner", "node", "failed"])?;
+    if let Some(owner) = query.one("failed")? {
+        api.handle
+            .operator
+            .turns
+            .turn
+            .update(|turn| turn.fail(owner));
+    }
+
+    match query.one("node")? {
+        Some(name) => dismiss(&api, name)?,
+        None => release(&api, query.one("owner")?.or(query.one("failed")?)),
+    }
+    Ok(ok_response(json(&status(&api))))
+}
+
+/// Asks for the turn or renews the request, and returns its state for this owner.
+pub(crate) fn request(
+    api: &Api,
+    TurnRequest {
+        owner,
+        timeout,
+        until,
+        i_will_lose_data,
+    }: TurnRequest,
+) -> Result<TurnStatus, Problem> {
+    if !(1..=MAX_OWNER_BYTES).contains(&owner.len()) {
+        let detail = format!(
+            "the client's name has {} bytes, instead of 1 to {MAX_OWNER_BYTES}",
+            owner.len()
+        );
+        return Err(Problem::bad_request(detail));
+    }
+    let timeout = parse_duration(timeout.as_deref().unwrap_or(DEFAULT_TURN_TIMEOUT))
+        .map_err(Problem::bad_request)?;
+
+    // Without a driver, only a host that has no server gets a turn, and it gets one at once.
+    if api.shared.driver.is_none() {
+        let snapshot = api.handle.snapshot();
+        let may_have_server = snapshot.myself().is_none_or(|me| me.role == Role::Server);
+        if may_have_server {
+            return Err(Problem::conflict(
+                &"this agent cannot tell when its server may stop: start it with --server, or \
+                  with --role observer if the host has no server",
+            ));
+        }
+        return Ok(TurnStatus {
+            state: turn::State::Granted,
+            owner: Some(owner),
+            reason: None,
+            ..status(api)
+        });
+    }
+
+    let ask = Ask {
+        owner,
+        purpose: Purpose::Restart,
+        timeout,
+        until,
+    };
+    request_restart(api, &ask, i_will_lose_data)
+}
+
+/// Requests or renews this host's turn for `ask`, and returns the status for that client. The status is `Waiting` with
+/// a reason if the turn is suspended or another client asked first. A request that is cancelled gives an error.
+fn request_restart(api: &Api, ask: &Ask, i_will_lose_data: bool) -> Result<TurnStatus, Problem> {
+    let turns = &api.handle.operator.turns;
+    let repair = api.handle.operator.repair.get();
+    let snapshot = api.handle.snapshot();
+    let me = snapshot.about.id;
+
+    // Another host's failed or overdue restart stops a rollout, so that a bad update does not reach every host.
+    let failed_turn = repair.shared.failed_turn(me, turns.turn().ledger());
+    let planner_refusal = finding(api, &Code::TurnRefused);
+    let cost = restart_cost(api);
+    let facts = RestartFacts {
+        is_rollout_stopped: failed_turn.is_some(),
+        risks_data: !i_will_lose_data && cost.is_some(),
+        is_server_needed: repair.shared.depends_on(me, &snapshot.membership),
+        is_server_down: repair.server_health.state == LocalServerState::Down,
+        lacks_verdict: repair.verdict.current.is_none(),
+        is_refused: planner_refusal.is_some(),
+    };
+
+    let mut response = RestartResponse::Open;
+    let mut turn_after = HostTurn::default();
+    turns.turn.update(|turn| {
+        response = turn.request_restart(ask, facts, now());
+        // The turn is copied inside the update, because a later read could show a grant to another client.
+        turn_after.clone_from(turn);
+    });
+    // There is no state if the request was cancelled, or if a defragmentation has asked for the turn first.
+    let state = turn_after.request_state().unwrap_or(turn::State::Waiting);
+    let status = describe(api, &turn_after, state);
+
+    let reason = match response {
+        RestartResponse::Open => return Ok(status),
+        // The client already has the turn and asks again, but stopping the server could now cost the quorum.
+        RestartResponse::Suspended => NEEDED.to_owned(),
+        RestartResponse::OtherOwner => match status.owner.as_deref().unwrap_or_default() {
+            defrag::OWNER => "this host's database is defragmented first".to_owned(),
+            other => format!(
+                "{other:?} has asked for this host's turn first; if that client is gone, run \
+                 `chronik-agent maintenance release`"
+            ),
+        },
+        RestartResponse::Cancelled(refusal) => {
+            let why = match refusal {
+                RestartRefusal::RolloutStopped => {
+                    let failure = failed_turn.map_or("", |failed| &failed.message);
+                    format!("{failure}; {CANCELLED}")
+                }
+                RestartRefusal::RisksData => format!("{}; {ACCEPT_COST}", cost.unwrap_or_default()),
+                RestartRefusal::ByPlanner => planner_refusal.unwrap_or_default(),
+            };
+            return Err(Problem::conflict(&why));
+        }
+    };
+    Ok(TurnStatus {
+        state: turn::State::Waiting,
+        reason: Some(reason),
+        ..status
+    })
+}
+
+/// Returns what a restart costs, if the local server may be serving data that cannot do without it.
+fn restart_cost(api: &Api) -> Option<&'static str> {
+    let snapshot = api.handle.snapshot();
+    let health = api.handle.operator.repair.get().server_health.clone();
+
+    let is_voter = snapshot
+        .founding
+        .cluster
+        .as_ref()
+        .is_some_and(|cluster| cluster.has_voter(snapshot.about.id));
+    if !is_voter {
+        return None;
+    }
+
+    if health.state == LocalServerState::Up {
+        return health.restart_cost;
+    }
+    if health.state == LocalServerState::Down {
+        return None;
+    }
+
+    // The server's health says nothing about its data. This driver instance has never polled the server, so it reports
+    // the worst cost.
+    api.shared.driver.as_deref()?.restart_cost()
+}
+
+pub(super) fn release(api: &Api, owner: Option<&str>) {
+    api.handle
+        .operator
+        .turns
+        .turn
+        .update(|turn| turn.release_restart(owner, now()));
+}
+
+/// Removes the host `name` from the replicated ledger of turns, so that the other hosts stop waiting for it. It must
+/// hold the turn or be overdue. If it still uses its turn, the planner gives that back to it.
+fn dismiss(api: &Api, name: &str) -> Result<(), Problem> {
+    let status = status(api);
+    let mut open_turns = status.overdue;
+    if let Some(holder) = status.holder {
+        open_turns.push(holder);
+    }
+
+    if api.shared.driver.is_none() {
+        return Err(Problem::conflict(
+            &"only an agent with --server can end another host's turn",
+        ));
+    }
+    if !open_turns.iter().any(|host| host == name) {
+        return Err(Problem::conflict(&format!(
+            "{name:?} has no open turn; the hosts that have one are {open_turns:?}"
+        )));
+    }
+
+    api.handle
+        .operator
+        .turns
+        .turn
+        .update(|turn| turn.dismiss(name));
+    Ok(())
+}
+
+pub(crate) fn status(api: &Api) -> TurnStatus {
+    let own = api.handle.operator.turns.turn();
+    describe(api, &own, own.state(api.handle.snapshot().about.id))
+}
+
+/// Builds the API's view of this host's turn `own` in `state`: why it waits or is overdue, and which hosts hold the
+/// turn or have not come back.
+fn describe(api: &Api, own: &HostTurn, state: turn::State) -> TurnStatus {
+    let repair = api.handle.operator.repair.get();
+    // The turn and the planners' shared state each have a copy of the replicated ledger. The greater copy is the newer
+    // one.
+    let ledger = own.ledger().max(&repair.shared.turns);
+
+    let reason = match state {
+        // The verdict is the planner's published assessment of the cluster. The other reasons are among its findings.
+        turn::State::Waiting if repair.verdict.current.is_none() => {
+            Some("no agent reports that the cluster has a quorum".to_owned())
+        }
+        turn::State::Waiting => finding(api, &Code::TurnWaiting),
+        turn::State::Overdue => finding(api, &Code::TurnOverdue),
+        turn::State::Idle | turn::State::Granted | turn::State::Recovering => None,
+    };
+
+    let server = api.handle.operator.turns.server.borrow();
+    TurnStatus {
+        state,
+        launch: server.launch(now()).map(|launch| launch.id),
+        owner: own.ask().map(|ask| ask.owner.clone()),
+        reason,
+        holder: ledger.turn.as_ref().map(|turn| turn.name.clone()),
+        overdue: ledger
+            .unfinished
+            .iter()
+            .map(|turn| turn.name.clone())
+            .collect(),
+    }
+}
+
+/// Returns the planner's finding about this host, with its fix.
+pub(super) fn finding(api: &Api, code: &Code) -> Option<String> {
+    let repair = api.handle.operator.repair.get();
+    let name = api.handle.snapshot().myself()?.name.to_string();
+    let (verdict, _) = repair.verdict.current.as_ref()?;
+
+    let Finding { message, fix, .. } = verdict
+        .findings
+        .iter()
+        .find(|finding| finding.node.as_ref() == Some(&name) && finding.code == code.as_str())?;
+    match fix {
+        Some(fix) => Some(format!("{message}; {fix}")),
+        None => Some(message.clone()),
+    }
+}

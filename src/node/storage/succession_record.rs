@@ -1,0 +1,153 @@
+//! Stores the voters that the agents have agreed on in a cluster without a server, and this node's vote on the next list.
+
+use std::{io, panic::resume_unwind, path::Path, thread};
+
+use chronik_core::succession::{SuccessionRecord, VoterHosts};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    files::{SUCCESSION, VOTER_HOSTS},
+    state_dir::StateError,
+};
+
+#[derive(Serialize, Deserialize)]
+struct Stored {
+    version: u32,
+    #[serde(flatten)]
+    record: SuccessionRecord,
+}
+
+#[derive(Serialize, Deserialize)]
+struct StoredHosts {
+    version: u32,
+    hosts: VoterHosts,
+}
+
+/// Reads the record, or returns `None` if there is none. An error from the operating system is reported as an I/O
+/// error, and any other as damage to the file.
+pub(crate) fn load(state_dir: &Path) -> Result<Option<SuccessionRecord>, StateError> {
+    let path = SUCCESSION.path(state_dir);
+    match SUCCESSION.read::<Stored>(state_dir) {
+        Ok(None) => Ok(None),
+        Ok(Some(Stored { mut record, .. })) => {
+            record.hosts = load_hosts(state_dir);
+            Ok(Some(record))
+        }
+        Err(error) if error.raw_os_error().is_some() => Err(StateError::Io {
+            path,
+            action: "read it",
+            error,
+        }),
+        Err(error) => Err(StateError::Damaged {
+            path,
+            problem: error.to_string(),
+        }),
+    }
+}
+
+/// Reads the voters' hosts. If the file is lost, they are learned from the peers again.
+fn load_hosts(state_dir: &Path) -> VoterHosts {
+    match VOTER_HOSTS.read::<StoredHosts>(state_dir) {
+        Ok(Some(stored)) => stored.hosts,
+        Ok(None) | Err(_) => VoterHosts::default(),
+    }
+}
+
+/// Removes the record of a node that has been reset.
+pub(crate) fn remove(state_dir: &Path) -> Result<(), StateError> {
+    let path = SUCCESSION.path(state_dir);
+    SUCCESSION
+        .remove(state_dir)
+        .map_err(|error| StateError::Io {
+            path,
+            action: "remove it",
+            error,
+        })
+}
+
+/// Writes both files at once, because a handover waits for each sync. Either may be older than the other after a crash.
+pub(crate) fn save(state_dir: &Path, record: SuccessionRecord) -> io::Result<()> {
+    let hosts = StoredHosts {
+        version: VOTER_HOSTS.version(),
+        hosts: record.hosts.clone(),
+    };
+    let stored = Stored {
+        version: SUCCESSION.version(),
+        record,
+    };
+    if hosts.hosts == load_hosts(state_dir) {
+        return SUCCESSION.write(state_dir, &stored);
+    }
+
+    thread::scope(|scope| {
+        let writer =
+            thread::Builder::new().spawn_scoped(scope, || VOTER_HOSTS.write(state_dir, &hosts))?;
+        SUCCESSION.write(state_dir, &stored)?;
+        writer.join().unwrap_or_else(|panic| resume_unwind(panic))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The voters' hosts have a file of their own, but are saved as part of a succession record, so the test needs both
+    /// fixtures.
+    #[test]
+    fn hosts_of_version_1_are_read_and_written_unchanged() {
+        let golden =
+            Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/golden/state/auxiliary-files");
+        let golden_hosts = golden.join("voter-hosts-1");
+        let mut record = load(&golden.join("succession-1")).unwrap().unwrap();
+        record.hosts = load_hosts(&golden_hosts);
+
+        let dir = tempfile::tempdir().unwrap();
+        save(dir.path(), record.clone()).unwrap();
+
+        let text_in = |dir| std::fs::read_to_string(VOTER_HOSTS.path(dir)).unwrap();
+        assert_eq!(text_in(dir.path()), text_in(&golden_hosts).trim_end());
+        assert_eq!(load(dir.path()).unwrap(), Some(record));
+    }
+
+    #[test]
+    fn version_1_is_read_and_written_unchanged() {
+        assert_read_and_written_unchanged(include_str!(
+            "../../../tests/golden/state/auxiliary-files/succession-1/succession.json"
+        ));
+    }
+
+    #[test]
+    fn seats_are_read_and_written_unchanged() {
+        assert_read_and_written_unchanged(include_str!(
+            "../../../tests/golden/state/auxiliary-files/succession-1-seats/succession.json"
+        ));
+    }
+
+    fn assert_read_and_written_unchanged(golden: &str) {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(SUCCESSION.path(dir.path()), golden).unwrap();
+
+        let record = load(dir.path()).unwrap().unwrap();
+
+        let empty_dir = tempfile::tempdir().unwrap();
+        save(empty_dir.path(), record).unwrap();
+
+        let written = std::fs::read_to_string(SUCCESSION.path(empty_dir.path())).unwrap();
+        assert_eq!(written, golden.trim_end());
+    }
+
+    /// A damaged file may have held a vote, so it must not count as absent.
+    #[test]
+    fn damaged_file_is_an_error_until_it_is_saved_again() {
+        let golden = Path::new(env!("CARGO_MANIFEST_DIR"))
+            .join("../../tests/golden/state/auxiliary-files/succession-1");
+        let valid_record = load(&golden).unwrap().unwrap();
+        let dir = tempfile::tempdir().unwrap();
+
+        std::fs::write(SUCCESSION.path(dir.path()), "{").unwrap();
+        assert!(matches!(load(dir.path()), Err(StateError::Damaged { .. })));
+
+        save(dir.path(), valid_record.clone()).unwrap();
+        assert_eq!(load(dir.path()).unwrap(), Some(valid_record));
+    }
+}

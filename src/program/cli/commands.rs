@@ -1,0 +1,420 @@
+//! Defines the command line and runs its subcommands. Those of the sidecar have their modules here.
+
+pub(crate) mod backup;
+pub mod bootstrap;
+pub(crate) mod clone;
+pub mod completions_and_man;
+pub mod config_and_tags;
+pub(crate) mod copy_binary;
+pub mod debug;
+pub mod demo;
+pub mod discover;
+mod drain;
+pub(crate) mod event;
+pub mod forget;
+pub mod join_leave;
+pub(crate) mod keygen;
+pub mod keys;
+pub(crate) mod maintenance;
+pub mod members;
+pub mod monitor;
+pub mod reachability;
+pub mod rtt;
+pub(crate) mod servers;
+pub mod show_endpoint;
+pub(crate) mod status;
+pub(crate) mod tls;
+pub mod voters;
+pub mod wait;
+
+use std::{ffi::OsString, io, path::Path};
+
+use chronik_node::config::{self, Options};
+use chronik_os::environment_file::{self, EnvironmentFile};
+use clap::{ArgMatches, Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use futures_util::future::LocalBoxFuture;
+
+use self::{
+    backup::BackupArgs, clone::CloneArgs, copy_binary::CopyBinaryArgs,
+    maintenance::MaintenanceArgs, servers::ServersArgs, status::StatusArgs,
+};
+use super::{
+    error::CliError,
+    flag_compat, help,
+    output::{Completion, Outcome, Output, wait_progress},
+};
+use crate::setup;
+
+pub use crate::compat::cli_commands::*;
+
+/// Discovery and bootstrap sidecar for clustered servers that also repairs the cluster.
+#[derive(Debug, Parser)]
+#[command(
+    name = "chronik-agent",
+    version = env!("VERSION_WITH_COMMIT"),
+    args_conflicts_with_subcommands = true,
+    after_help = "Every flag has an environment variable (CHRONIK_AGENT_ and its name in \
+                  capitals, with _ for -) and a key of the same name in the --config file. \
+                  Flags override the environment, which overrides the file.\n\n\
+                  Exit codes: 0 done, 1 failed, 2 nothing matched, 3 timed out, \
+                  4 a provider failed, 5 degraded, 64 invalid usage or configuration."
+)]
+pub struct Cli {
+    /// The subcommand to run instead of the agent.
+    #[command(subcommand)]
+    pub command: Option<Command>,
+    /// The agent's own flags.
+    #[command(flatten)]
+    pub options: Options,
+}
+
+/// A subcommand, which runs instead of the agent.
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// List the agents, which are the members of the gossip cluster
+    ///
+    /// Exits with code 2 if no member matches.
+    Members(members::MembersArgs),
+    /// Show the round-trip time between two members
+    ///
+    /// The time is measured or estimated from network coordinates. Exits with code 2 if it is not known.
+    Rtt(rtt::RttArgs),
+    /// Stream the agent's events
+    ///
+    /// Runs until Ctrl-C. If the output is not a terminal, prints each event as one line of JSON.
+    Monitor(monitor::MonitorArgs),
+    /// Show UDP and TCP connectivity between agents
+    ///
+    /// Each agent reports its own view. Exits with code 1 if any agent has trouble reaching another.
+    Reachability(reachability::ReachabilityArgs),
+    /// Show whether a majority of the voters is alive
+    ///
+    /// The result is this agent's view. Exits with code 2 if there is no quorum.
+    Quorum(show_endpoint::ShowArgs),
+    /// Show or change the bootstrap decision
+    ///
+    /// The decision tells the local server to wait, bootstrap a new cluster, resume or join. The subcommands let an
+    /// operator change it.
+    Bootstrap(bootstrap::BootstrapArgs),
+    /// Show what the running agent's seed providers last found
+    ///
+    /// Also shows the time of each provider's next poll. To try out a provider without an agent, use `discover`.
+    Discovery(show_endpoint::ShowArgs),
+    /// Show the identity and state of this agent
+    #[command(name = "self")]
+    Myself(show_endpoint::ShowArgs),
+    /// Show the agent's version, configuration, limits and counters
+    Info(show_endpoint::ShowArgs),
+    /// Wait until a condition is met
+    ///
+    /// Prints a summary on a terminal, and otherwise the JSON response that met the condition.
+    /// Exits with code 3 on timeout.
+    Wait(wait::WaitArgs),
+    /// Wait for the bootstrap decision, then start the server
+    ///
+    /// Renders the server's arguments, environment and configuration files from the decision, then runs it. etcd
+    /// runs as a child process; most other servers replace this one.
+    Exec(exec::ExecArgs),
+    /// Tell the agent to join other agents now
+    ///
+    /// Exits with code 1 if none of the addresses can be joined.
+    Join(join_leave::JoinArgs),
+    /// List, add, remove or replace members of the server cluster
+    ///
+    /// In a cluster without a server, it lists or replaces the agents that vote. Everything else requires an agent that
+    /// was started with --server.
+    Voters(voters::VotersArgs),
+    /// Leave the gossip cluster gracefully and stop the agent
+    ///
+    /// With --for-good, the local server is first removed from the server cluster.
+    Leave(join_leave::LeaveArgs),
+    /// Remove a failed or left member from the member list
+    ///
+    /// The member reappears if it turns out to be alive.
+    Forget(forget::ForgetArgs),
+    /// Try out a seed provider, without an agent
+    ///
+    /// Queries the provider once. To see what a running agent has found, use `discovery`.
+    ///
+    /// Exits with code 2 if no address is found, and with code 4 if the provider fails.
+    Discover(discover::DiscoverArgs),
+    /// Check that the agent is responding
+    ///
+    /// Intended for container health checks. Exits with code 0 if healthy, and with code 1 otherwise.
+    Health(join_leave::HealthArgs),
+    /// Run a demo cluster on this host
+    ///
+    /// Starts a few agents and shows how they discover each other. Runs until Ctrl-C.
+    Demo(demo::DemoArgs),
+    /// Show, reload or change the agent's configuration
+    Config(config_and_tags::ConfigArgs),
+    /// Set or remove tags on the running agent
+    Tags(config_and_tags::TagsArgs),
+    /// Generate a gossip encryption key for --encrypt-key-file
+    Keygen,
+    /// Manage gossip encryption keys across the cluster
+    ///
+    /// Exits with code 1 if any member does not respond or fails to apply the change.
+    Keys(keys::KeysArgs),
+    /// Collect diagnostics for troubleshooting
+    Debug(debug::DebugArgs),
+    /// Print a shell completion script
+    Completions(completions_and_man::CompletionsArgs),
+    /// Print the manual page
+    Man(completions_and_man::ManArgs),
+}
+
+/// A parsed command line. Unlike [`Cli`], it covers every subcommand.
+#[derive(Debug)]
+pub enum Invocation {
+    /// Run the agent with these flags.
+    Agent(Box<Options>),
+    /// Run a subcommand.
+    Command(AnyCommand),
+}
+
+/// Any subcommand. [`Command`] is public and exhaustive, so new subcommands are added here.
+#[derive(Debug)]
+pub struct AnyCommand(CommandKind);
+
+#[derive(Debug)]
+enum CommandKind {
+    Secrets(setup::command::SecretsArgs),
+    Setup(setup::command::SetupArgs),
+    Eject(setup::eject_command::EjectArgs),
+    Event(event::EventArgs),
+    Status(StatusArgs),
+    Servers(ServersArgs),
+    Drain(drain::DrainArgs),
+    Tls(tls::TlsArgs),
+    Maintenance(MaintenanceArgs),
+    Backup(BackupArgs),
+    Clone(CloneArgs),
+    CopyBinary(CopyBinaryArgs),
+    Other(Box<Command>),
+}
+
+/// Returns the definition of the whole command line.
+pub(super) fn program() -> clap::Command {
+    Cli::command()
+        .subcommand(subcommand::<setup::command::SecretsArgs>("secrets"))
+        .subcommand(setup::command::command())
+        .subcommand(subcommand::<setup::eject_command::EjectArgs>("eject"))
+        .subcommand(subcommand::<event::EventArgs>("event"))
+        .subcommand(subcommand::<StatusArgs>("status"))
+        .subcommand(subcommand::<ServersArgs>("servers"))
+        .subcommand(subcommand::<drain::DrainArgs>("drain"))
+        .subcommand(subcommand::<tls::TlsArgs>("tls"))
+        .subcommand(subcommand::<MaintenanceArgs>("maintenance"))
+        .subcommand(subcommand::<BackupArgs>("backup"))
+        .subcommand(subcommand::<CloneArgs>("clone"))
+        .subcommand(subcommand::<CopyBinaryArgs>("copy-binary"))
+}
+
+/// Defines the subcommand `name` with the flags of `A`.
+fn subcommand<A: Args>(name: &'static str) -> clap::Command {
+    A::augment_args(clap::Command::new(name))
+}
+
+fn parse(program: clap::Command, words: Vec<OsString>) -> Result<ArgMatches, clap::Error> {
+    let is_summary = words.iter().any(|word| word == "-h");
+    let program = flag_compat::with_expanded_paths(help::with_grouped_help(program, is_summary));
+    program
+        .try_get_matches_from(&words)
+        .map_err(|error| flag_compat::with_advice(error, &words))
+}
+
+impl Cli {
+    /// Parses this process's command line, accepting only the subcommands in [`Command`]. See [`Invocation::read`].
+    ///
+    /// # Errors
+    /// Fails on invalid usage. clap also returns the output of `--help` and `--version` as errors.
+    pub fn read() -> Result<Self, clap::Error> {
+        let words = flag_compat::normalized(std::env::args_os());
+        Self::from_arg_matches(&parse(Self::command(), words)?)
+    }
+}
+
+impl Invocation {
+    /// Parses this process's command line.
+    ///
+    /// # Errors
+    /// Fails on invalid usage. clap also returns the output of `--help` and `--version` as errors.
+    pub fn read() -> Result<Self, clap::Error> {
+        // Other spellings, such as Consul's `agent` command and long flags with one dash, are rewritten for clap.
+        let words = flag_compat::normalized(std::env::args_os());
+
+        // Parse the agent's flags without building the subcommands, which would permanently fragment the agent's heap.
+        // If that fails, as it does for `--help`, the full parser below produces the message.
+        let is_agent = words
+            .get(1)
+            .is_none_or(|first| first.as_encoded_bytes().starts_with(b"-"));
+        if is_agent
+            && let Ok(matches) =
+                Options::augment_args(clap::Command::new("agent")).try_get_matches_from(&words)
+        {
+            return Ok(Self::Agent(Options::from_arg_matches(&matches)?.into()));
+        }
+
+        let matches = parse(program(), words)?;
+        let command = match matches.subcommand() {
+            None => return Ok(Self::Agent(Options::from_arg_matches(&matches)?.into())),
+            Some(("secrets", matches)) => {
+                CommandKind::Secrets(setup::command::SecretsArgs::from_arg_matches(matches)?)
+            }
+            Some(("setup", matches)) => {
+                CommandKind::Setup(setup::command::SetupArgs::from_arg_matches(matches)?)
+            }
+            Some(("eject", matches)) => {
+                CommandKind::Eject(setup::eject_command::EjectArgs::from_arg_matches(matches)?)
+            }
+            Some(("event", matches)) => {
+                CommandKind::Event(event::EventArgs::from_arg_matches(matches)?)
+            }
+            Some(("status", matches)) => {
+                CommandKind::Status(StatusArgs::from_arg_matches(matches)?)
+            }
+            Some(("drain", matches)) => {
+                CommandKind::Drain(drain::DrainArgs::from_arg_matches(matches)?)
+            }
+            Some(("tls", matches)) => CommandKind::Tls(tls::TlsArgs::from_arg_matches(matches)?),
+            Some(("servers", matches)) => {
+                CommandKind::Servers(ServersArgs::from_arg_matches(matches)?)
+            }
+            Some(("maintenance", matches)) => {
+                CommandKind::Maintenance(MaintenanceArgs::from_arg_matches(matches)?)
+            }
+            Some(("backup", matches)) => {
+                CommandKind::Backup(BackupArgs::from_arg_matches(matches)?)
+            }
+            Some(("clone", matches)) => CommandKind::Clone(CloneArgs::from_arg_matches(matches)?),
+            Some(("copy-binary", matches)) => {
+                CommandKind::CopyBinary(CopyBinaryArgs::from_arg_matches(matches)?)
+            }
+            Some(_) => CommandKind::Other(Command::from_arg_matches(&matches)?.into()),
+        };
+        Ok(Self::Command(AnyCommand(command)))
+    }
+
+    /// Restarts this process with the systemd unit's variables, if it checks that unit or may need its credentials for the
+    /// store. Only for `main`.
+    #[doc(hidden)]
+    pub fn load_unit_environment(&self, warn: impl Fn(&str)) -> io::Result<()> {
+        let reads_store = match self {
+            Self::Agent(options) => options.check && is_of_system_unit(options),
+            Self::Command(command) => matches!(command.0, CommandKind::Backup(_)),
+        };
+
+        if reads_store {
+            environment_file::restart_with_system_file(warn)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Returns the warnings about the environment file, if this starts the agent of the systemd unit. Only for `main`.
+    #[doc(hidden)]
+    pub fn unit_environment_warnings(&self) -> Vec<String> {
+        match self {
+            Self::Agent(options) if !options.check && is_of_system_unit(options) => {
+                match EnvironmentFile::read_system_file() {
+                    Ok(file) => file.warnings,
+                    Err(error) => vec![error.to_string()],
+                }
+            }
+            Self::Agent(_) | Self::Command(_) => Vec::new(),
+        }
+    }
+}
+
+fn is_of_system_unit(options: &Options) -> bool {
+    options.config.as_deref() == Some(Path::new(config::SYSTEM_FILE))
+}
+
+impl AnyCommand {
+    /// As [`Self::run`], but compiled in this crate, so that the binary's crate need not compile every command again.
+    #[doc(hidden)]
+    #[inline(never)]
+    pub fn run_boxed<'a>(
+        self,
+        output: &'a mut Output<'_>,
+        interrupt: LocalBoxFuture<'a, ()>,
+    ) -> LocalBoxFuture<'a, Result<Completion, CliError>> {
+        Box::pin(self.run(output, interrupt))
+    }
+
+    /// Runs the subcommand. `interrupt` completes when the user asks a long-running command to stop.
+    ///
+    /// # Errors
+    /// Fails if the agent cannot be queried or the output cannot be written.
+    pub async fn run(
+        self,
+        output: &mut Output<'_>,
+        interrupt: impl Future<Output = ()>,
+    ) -> Result<Completion, CliError> {
+        match self.0 {
+            CommandKind::Secrets(args) => Ok(setup::command::secrets(&args, output).await),
+            CommandKind::Setup(args) => Ok(setup::command::run(&args, output)),
+            CommandKind::Eject(args) => Ok(setup::eject_command::run(&args, output).into()),
+            CommandKind::Event(args) => Ok(event::run(args, output).await?.into()),
+            CommandKind::Status(args) => status::run(&args, output).await,
+            CommandKind::Drain(args) => Ok(Box::pin(drain::run(&args, output)).await?.into()),
+            CommandKind::Tls(args) => Ok(tls::run(&args, output)?.into()),
+            CommandKind::Servers(args) => Ok(servers::run(&args, output).await?.into()),
+            CommandKind::Maintenance(args) => {
+                Box::pin(maintenance::run(&args, output, interrupt)).await
+            }
+            CommandKind::Backup(args) => {
+                let outcome = Box::pin(backup::run(&args, output, interrupt)).await?;
+                Ok(outcome.into())
+            }
+            CommandKind::Clone(args) => Ok(clone::run(&args, output).await?.into()),
+            CommandKind::CopyBinary(args) => Ok(copy_binary::run(&args, output)?.into()),
+            CommandKind::Other(command) => Ok(command.run(output, interrupt).await?.into()),
+        }
+    }
+}
+
+impl Command {
+    /// Runs the subcommand. `interrupt` completes when the user asks a long-running command to stop.
+    ///
+    /// # Errors
+    /// Fails if the agent cannot be queried or the output cannot be written.
+    pub async fn run(
+        self,
+        output: &mut Output<'_>,
+        interrupt: impl Future<Output = ()>,
+    ) -> Result<Outcome, CliError> {
+        match self {
+            Self::Members(args) => members::run(args, output).await,
+            Self::Monitor(args) => monitor::run(&args, output).await,
+            Self::Reachability(args) => reachability::run(&args, output).await,
+            Self::Rtt(args) => rtt::run(args, output).await,
+            Self::Quorum(args) => show_endpoint::quorum(&args, output).await,
+            Self::Bootstrap(args) => bootstrap::run(args, output).await,
+            Self::Discovery(args) => show_endpoint::run(&args, "/v1/discovery", output).await,
+            Self::Myself(args) => show_endpoint::run(&args, "/v1/self", output).await,
+            Self::Info(args) => show_endpoint::run(&args, "/v1/info", output).await,
+            Self::Wait(args) => {
+                wait_progress::run_interruptible(wait::run(&args, output), interrupt)
+                    .await
+                    .unwrap_or(Ok(Outcome::Stopped))
+            }
+            Self::Exec(args) => Box::pin(crate::exec::run(args, output, interrupt)).await,
+            Self::Join(args) => join_leave::join(args, output).await,
+            Self::Voters(args) => voters::run(args, output).await,
+            Self::Leave(args) => join_leave::leave(args, voters::remove_local_server, output).await,
+            Self::Forget(args) => forget::run(args, output).await,
+            Self::Discover(args) => discover::run(&args, output).await,
+            Self::Health(args) => join_leave::health(args, output).await,
+            Self::Demo(args) => demo::run(&args, output, interrupt).await,
+            Self::Config(args) => config_and_tags::config(args, output).await,
+            Self::Tags(args) => config_and_tags::tags(args, output).await,
+            Self::Keygen => keygen::run(output),
+            Self::Keys(args) => keys::run(args, output).await,
+            Self::Debug(args) => debug::run(args, output).await,
+            Self::Completions(args) => completions_and_man::completions(&args, program(), output),
+            Self::Man(args) => completions_and_man::man(args, program(), output),
+        }
+    }
+}

@@ -1,0 +1,70 @@
+//! Implements `quorum`, `discovery`, `self` and `info`, which each print the API endpoint of the same name.
+//!
+//! A pipe gets one line for each field of the response, which scripts rely on. A terminal gets tables.
+
+mod discovery_tables;
+mod quorum_tables;
+mod self_table;
+
+use chronik_node::api;
+use clap::Args;
+
+use crate::cli::{
+    client::{Client, RawApiResponse},
+    error::CliError,
+    output::{Format, Outcome, Output, summary, table, watch::WatchFlags},
+};
+
+/// The flags of the commands that show an endpoint.
+#[derive(Debug, Args)]
+pub struct ShowArgs {
+    #[command(flatten)]
+    view: WatchFlags,
+    /// Output format
+    #[arg(long, value_enum, default_value = "table")]
+    format: Format,
+}
+
+pub(crate) async fn run(
+    args: &ShowArgs,
+    path: &str,
+    output: &mut Output<'_>,
+) -> Result<Outcome, CliError> {
+    let show = async |client: &Client, response: &RawApiResponse, output: &mut Output<'_>| {
+        match path {
+            "/v1/discovery" if output.terminal => {
+                discovery_tables::print(&client.parse(path, response)?, output)?;
+            }
+            "/v1/self" if output.terminal => {
+                let hosts = client.hosts_for(output.terminal).await;
+                self_table::print(&client.parse(path, response)?, hosts.as_ref(), output)?;
+            }
+            _ => table::show_fields(output, &client.parse(path, response)?)?,
+        }
+        Ok(Outcome::Done)
+    };
+    args.view.run_async(path, args.format, output, show).await
+}
+
+/// Prints a quorum summary followed by the details. The exit code shows whether there is a quorum.
+pub(crate) async fn quorum(args: &ShowArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
+    let path = "/v1/quorum";
+    let show = async |client: &Client, response: &RawApiResponse, output: &mut Output<'_>| {
+        let quorum: api::Quorum = client.parse(path, response)?;
+        writeln!(output.out, "{}\n", summary::quorum(&quorum))?;
+        if output.terminal {
+            let hosts = client.hosts_for(output.terminal).await;
+            let details = client.parse(path, response)?;
+            quorum_tables::print(&quorum, &details, hosts.as_ref(), output)?;
+        } else {
+            table::show_fields(output, &client.parse(path, response)?)?;
+        }
+
+        Ok(if quorum.has_quorum {
+            Outcome::Done
+        } else {
+            Outcome::NothingMatched
+        })
+    };
+    args.view.run_async(path, args.format, output, show).await
+}

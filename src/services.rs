@@ -1,9 +1,0 @@
-//! Describes the members' services for the configuration, the API and the status. `core/view` decides which are usable.
-
-pub(crate) mod check_announcement;
-pub(crate) mod check_definition;
-pub(crate) mod check_secrets;
-pub(crate) mod check_summary;
-pub(crate) mod own_checks;
-pub(crate) mod server_list;
-pub(crate) mod stray_hosts;
