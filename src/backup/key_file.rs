@@ -55,7 +55,7 @@ impl KeyFile {
     }
 
     #[cfg(feature = "backup")]
-    pub(crate) fn of_text(path: PathBuf, text: Zeroizing<String>) -> Self {
+    pub fn of_text(path: PathBuf, text: Zeroizing<String>) -> Self {
         Self {
             text: Some(text),
             ..Self::of_command(Some(path))
@@ -65,7 +65,7 @@ impl KeyFile {
 
 #[cfg(feature = "backup")]
 impl KeyFile {
-    pub(crate) async fn ids(&self) -> Result<Vec<String>, String> {
+    pub async fn ids(&self) -> Result<Vec<String>, String> {
         Ok(self.read().await?.iter().map(keys::id).collect())
     }
 

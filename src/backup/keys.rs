@@ -17,12 +17,12 @@ const ID_LEN: usize = 16;
     deprecated,
     reason = "the `age` command reads post-quantum keys only from version 1.3 on"
 )]
-pub(crate) fn generate() -> Zeroizing<String> {
+pub fn generate() -> Zeroizing<String> {
     Zeroizing::new(Identity::generate().to_string().expose_secret().to_owned())
 }
 
 /// Checks the contents of a key file.
-pub(crate) fn check(text: &str) -> Result<(), String> {
+pub fn check(text: &str) -> Result<(), String> {
     parse(text).map(drop)
 }
 
@@ -32,7 +32,7 @@ pub(super) fn id(key: &Identity) -> String {
 }
 
 /// Returns the ids of the keys in `text`, in their order.
-pub(crate) fn ids(text: &str) -> Vec<String> {
+pub fn ids(text: &str) -> Vec<String> {
     text.lines()
         .filter_map(|line| Some(id(&line.trim().parse().ok()?)))
         .collect()

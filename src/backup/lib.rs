@@ -20,7 +20,8 @@ mod deletion_command;
 mod directory;
 mod key_file;
 #[cfg(feature = "backup")]
-pub(crate) mod keys;
+#[doc(hidden)]
+pub mod keys;
 mod layout;
 mod manifest;
 mod read_only;

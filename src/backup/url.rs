@@ -43,7 +43,7 @@ pub(super) struct BucketAddress {
 
 impl StoreUrl {
     #[cfg(feature = "backup")]
-    pub(crate) fn directory(&self) -> Option<&std::path::Path> {
+    pub fn directory(&self) -> Option<&std::path::Path> {
         if let Location::Directory(path) = &self.location {
             Some(path)
         } else {

@@ -16,6 +16,7 @@ pub(crate) mod state;
 
 use std::{future::Future, sync::Arc};
 
+use chronik_os::fd_limit;
 use tokio::{
     sync::{Semaphore, watch},
     task::JoinSet,
@@ -25,7 +26,6 @@ pub(crate) use self::listener::bind_metrics;
 #[doc(hidden)]
 pub use self::listener::try_bind_metrics;
 pub use self::listener::{BindError, Listener, bind, try_bind};
-use chronik_os::fd_limit;
 
 use self::{
     limits::ApiConcurrencyLimits,

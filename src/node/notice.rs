@@ -20,6 +20,9 @@ use tracing::Level;
 
 use crate::{notice::user_event::ReceivedEvent, services::server_list::ServerList};
 
+/// The log target of events. Log pipelines select them by it, so it does not follow the name of the crate.
+const LOG_TARGET: &str = "chronik_agent::notice";
+
 /// Maximum number of names in one message; the rest appear as "and N more".
 const MAX_NAMES: usize = 10;
 /// Number of operator events (notices) kept in the history, enough for a night of incidents.
@@ -750,6 +753,7 @@ impl Event {
         macro_rules! log_at {
             ($level:ident) => {
                 tracing::$level!(
+                    target: LOG_TARGET,
                     event,
                     since,
                     who,

@@ -4,7 +4,7 @@ pub mod api_token;
 pub mod cluster_record;
 pub mod disk_space;
 pub(crate) mod drain_record;
-pub(crate) mod ejected_members;
+pub mod ejected_members;
 pub(crate) mod files;
 pub(crate) mod held_turn;
 pub mod key_file;

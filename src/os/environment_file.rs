@@ -15,7 +15,7 @@ use chronik_providers::text;
 #[doc(hidden)]
 pub use self::syntax::EnvironmentFile;
 
-pub(crate) const SYSTEM_FILE: &str = "/etc/chronik-agent/env";
+pub const SYSTEM_FILE: &str = "/etc/chronik-agent/env";
 /// Linux limits one variable to 128 KiB, and by default all of them to 2 MiB.
 const MAX_BYTES: usize = 1 << 20;
 
@@ -34,7 +34,7 @@ const IDENTITIES: [&str; 7] = [
 ];
 
 impl EnvironmentFile {
-    pub(crate) fn parse(bytes: &[u8]) -> Self {
+    pub fn parse(bytes: &[u8]) -> Self {
         syntax::parse(bytes)
     }
 

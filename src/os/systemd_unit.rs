@@ -8,7 +8,7 @@ pub const EJECTED: &str = "/etc/systemd/system/etcd.service.d/zz-plain.conf";
 pub const EJECTING: &str = "/run/chronik-agent.ejecting";
 
 /// The output of `systemctl show`.
-pub struct UnitProperties(pub(crate) String);
+pub struct UnitProperties(pub String);
 
 impl UnitProperties {
     /// Returns `None` if systemd does not run or does not have this unit.
@@ -27,7 +27,7 @@ impl UnitProperties {
     }
 
     /// A property with commands occurs once for each.
-    pub(crate) fn all(&self) -> impl Iterator<Item = (&str, &str)> {
+    pub fn all(&self) -> impl Iterator<Item = (&str, &str)> {
         self.0.lines().filter_map(|line| line.split_once('='))
     }
 

@@ -3,7 +3,7 @@
 pub mod authority;
 pub mod certificate;
 #[cfg(feature = "tls")]
-pub(crate) mod export;
+pub mod export;
 pub mod finding;
 pub mod fingerprints;
 pub mod host;

@@ -13,15 +13,15 @@ use super::{
 };
 
 /// The values of each flag, by name.
-pub(crate) type FileSettings = BTreeMap<&'static str, Vec<String>>;
+pub type FileSettings = BTreeMap<&'static str, Vec<String>>;
 
-pub(crate) fn parse(path: &str, text: &str) -> Result<FileSettings, ConfigError> {
+pub fn parse(path: &str, text: &str) -> Result<FileSettings, ConfigError> {
     Ok(file::parse(Path::new(path), text)?.values)
 }
 
 /// Makes the paths absolute, because the service has another home and working directory. Invalid values are kept for
 /// the parser to report.
-pub(crate) fn from_options(options: &Options) -> FileSettings {
+pub fn from_options(options: &Options) -> FileSettings {
     let mut settings = FileSettings::new();
     for flag in FLAGS {
         if let Some(given) = options.get(flag.name) {
@@ -47,7 +47,7 @@ fn make_absolute(flag: &Flag, text: &str) -> String {
     }
 }
 
-pub(crate) fn to_options(settings: &FileSettings) -> Options {
+pub fn to_options(settings: &FileSettings) -> Options {
     let each = settings
         .iter()
         .flat_map(|(name, values)| values.iter().map(|value| (*name, value.as_str())));
@@ -55,7 +55,7 @@ pub(crate) fn to_options(settings: &FileSettings) -> Options {
 }
 
 /// Writes no table header, so that the file is safe to append to.
-pub(crate) fn to_toml(settings: &FileSettings) -> String {
+pub fn to_toml(settings: &FileSettings) -> String {
     let mut toml = String::new();
     for flag in FLAGS {
         if let Some(values) = settings.get(flag.name) {

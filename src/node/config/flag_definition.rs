@@ -89,7 +89,8 @@ impl Flag {
     }
 
     /// Formats this flag's value like [`Self::show`], also for the flags that a [`ConfigBuilder`] does not hold.
-    pub(crate) fn show_parsed(&self, flags: &ParsedFlags) -> Vec<String> {
+    #[doc(hidden)]
+    pub fn show_parsed(&self, flags: &ParsedFlags) -> Vec<String> {
         (self.show)(flags)
     }
 

@@ -28,7 +28,8 @@ pub struct Options {
     /// `--check`: validate the configuration and exit.
     pub check: bool,
     /// `--skip-store`: the check does not contact the backup store.
-    pub(crate) skips_store: bool,
+    #[doc(hidden)]
+    pub skips_store: bool,
 }
 
 impl Options {

@@ -80,7 +80,7 @@ pub(super) fn is_named(name: &str, options: &Options) -> bool {
 
 /// Returns the first flag whose secret is in a variable.
 #[cfg(all(feature = "tls", feature = "backup"))]
-pub(crate) fn find_variable(options: &Options) -> Option<&'static str> {
+pub fn find_variable(options: &Options) -> Option<&'static str> {
     sources(options)
         .find(|(_, path)| private_file::variable(path).is_some())
         .map(|(given, _)| given.flag)

@@ -8,14 +8,14 @@ use serde::{Deserialize, Serialize};
 use super::files::EJECTED;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Ejections {
+pub struct Ejections {
     version: u32,
     pub(crate) members: Ejected,
     /// The hosts that had not stored this agent's own ejection when it stopped for that. `eject` prints them.
-    pub(crate) unaware_hosts: Option<Vec<String>>,
+    pub unaware_hosts: Option<Vec<String>>,
 }
 
-pub(crate) fn load(state_dir: &Path) -> Ejections {
+pub fn load(state_dir: &Path) -> Ejections {
     EJECTED.read(state_dir).ok().flatten().unwrap_or_default()
 }
 

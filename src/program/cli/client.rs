@@ -18,6 +18,11 @@ use axum::body::{Body, HttpBody as _};
 use bytes::Bytes;
 use chronik_core::mode::VoterSource;
 use chronik_core::node::PersonName;
+use chronik_node::{
+    api::{self, INDEX_HEADER, bootstrap::BootstrapResponse},
+    config::HttpAddr,
+    storage::api_token::{SYSTEM_FILE, Token},
+};
 use futures_util::stream::BoxStream;
 use http_body_util::BodyExt;
 use hyper::{
@@ -34,11 +39,6 @@ use tokio::{
 };
 
 pub(crate) use self::keep_alive::KeepAlive;
-use chronik_node::{
-    api::{self, INDEX_HEADER, bootstrap::BootstrapResponse},
-    config::HttpAddr,
-    storage::api_token::{SYSTEM_FILE, Token},
-};
 
 use self::{early_response::ReadAfterClose, keep_alive::Connection};
 

@@ -23,7 +23,7 @@ use crate::driver::{Driver, Identity, ServerDataDirs};
 
 /// The file that stores the server's id. It is in the data directory, so a server that loses its data gets a new
 /// identity.
-pub(crate) const ID_FILE: &str = ".chronik-server-id";
+pub const ID_FILE: &str = ".chronik-server-id";
 /// The mode of the id and start counter files: world-readable, because they are not secret.
 const ID_MODE: u32 = 0o644;
 /// The file that stores the start counter. It is in the data directory, so restoring a backup also restores an older

@@ -115,7 +115,7 @@ impl Authority {
 
     /// Parses a CA file. It must hold exactly one private key, and for that key a CA certificate without name
     /// constraints, which becomes the signer. All certificates in the file are trusted.
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, String> {
         let blocks = pem::blocks(text)?;
         let certificates = parse_certificates(text)?;
 
@@ -169,7 +169,7 @@ impl Authority {
     }
 
     /// Returns the trusted certificates in PEM.
-    pub(crate) fn bundle(&self) -> String {
+    pub fn bundle(&self) -> String {
         encode(&self.certificates)
     }
 
@@ -193,7 +193,7 @@ impl Authority {
     }
 
     /// Returns the ids of the trusted CAs, beginning with the one that signs.
-    pub(crate) fn ids(&self) -> Vec<String> {
+    pub fn ids(&self) -> Vec<String> {
         key_ids(once(&self.signer).chain(&self.certificates))
     }
 

@@ -15,7 +15,7 @@ pub const HOST_NAME: &str = "chronik-agent";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Certificate {
     pub(super) der: Vec<u8>,
-    pub(crate) public_key: Vec<u8>,
+    pub public_key: Vec<u8>,
     pub subject: String,
     /// The DNS names and IP addresses for which it is valid.
     pub(super) names: BTreeSet<String>,

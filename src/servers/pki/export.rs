@@ -13,22 +13,22 @@ use super::{
 };
 
 /// All of it is PEM. Both certificates last as long as the CA, because nothing renews them.
-pub(crate) struct TlsExport {
-    pub(crate) server: Credential,
-    pub(crate) root: Credential,
-    pub(crate) trusted: String,
+pub struct TlsExport {
+    pub server: Credential,
+    pub root: Credential,
+    pub trusted: String,
     /// True if the server trusts a CA that the CA file has dropped. It stays trusted, because a peer may need it.
-    pub(crate) has_retired_ca: bool,
+    pub has_retired_ca: bool,
     /// The signing certificate and its key.
-    pub(crate) issuer: Zeroizing<String>,
+    pub issuer: Zeroizing<String>,
     /// What must follow each certificate that the issuer signs.
-    pub(crate) chain: String,
+    pub chain: String,
 }
 
 impl TlsExport {
     /// Issues a certificate for etcd and one for its root user. The server's names are those of the certificate in
     /// `data_dir`, which may have expired, and the valid ones among `peer_hosts`.
-    pub(crate) fn new(
+    pub fn new(
         authority: &Authority,
         data_dir: &Path,
         peer_hosts: &[&str],

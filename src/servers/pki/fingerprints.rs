@@ -14,7 +14,7 @@ pub const UNKNOWN: &str = "?";
 /// Begins the comment in which `setup` lists the backup keys that came from the secrets file.
 pub const SAVED_KEYS: &str = "# In the secrets file:";
 /// Begins the comment that holds the [`History`].
-pub(crate) const HISTORY: &str = "# chronik-agent revision";
+pub const HISTORY: &str = "# chronik-agent revision";
 /// As many as a keyring holds. It bounds the tag for a CA file with many certificates.
 const MAX_IDS: usize = 8;
 const MAX_NAMES: usize = 5;
@@ -46,7 +46,7 @@ impl Secret {
             .find(|secret| secret.letter() == letter)
     }
 
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Self::Gossip => "gossip key",
             Self::Ca => "CA",
@@ -90,12 +90,12 @@ impl Fingerprints {
     }
 
     /// Empty if the host has no such secret.
-    pub(crate) fn of(&self, secret: Secret) -> &[String] {
+    pub fn of(&self, secret: Secret) -> &[String] {
         self.ids.get(&secret).map_or(&[], Vec::as_slice)
     }
 
     /// Returns the ids of `secret`, or `None` if the host has no such secret or has not read it.
-    pub(crate) fn known(&self, secret: Secret) -> Option<&[String]> {
+    pub fn known(&self, secret: Secret) -> Option<&[String]> {
         Some(self.of(secret)).filter(|ids| !ids.is_empty() && *ids != [UNKNOWN])
     }
 
@@ -166,7 +166,7 @@ pub struct History {
     /// The secrets that the current rotation replaces.
     pub replacing: BTreeSet<(Secret, String)>,
     /// Those that earlier ones have replaced, after checking that no running host depended on them.
-    pub(crate) retired: BTreeSet<(Secret, String)>,
+    pub retired: BTreeSet<(Secret, String)>,
 }
 
 impl History {
@@ -244,7 +244,7 @@ pub(crate) fn describe(ids: &[String]) -> String {
     }
 }
 
-pub(crate) fn list_names(names: &[&str]) -> String {
+pub fn list_names(names: &[&str]) -> String {
     let mut names = names.to_vec();
     names.sort_unstable();
     match names.split_at(names.len().min(MAX_NAMES)) {

@@ -19,6 +19,7 @@ use crate::{
     pki::host,
 };
 
+#[doc(hidden)]
 pub struct PlainSettings {
     /// Flags become variables too, because etcd refuses a setting that is given as both.
     variables: BTreeMap<String, String>,
@@ -42,7 +43,7 @@ fn is_flag(word: &str) -> bool {
 impl PlainSettings {
     /// Completes etcd's arguments and `NAME=VALUE` pairs from its data, for which it needs no running server. Fails if
     /// the configuration file or the log cannot be read, a path is relative, or the data records no member.
-    pub(crate) fn load(arguments: &[String], environment: &[String]) -> Result<Self, String> {
+    pub fn load(arguments: &[String], environment: &[String]) -> Result<Self, String> {
         let mut settings = Self::parse(arguments, environment)?;
         if let Some(path) = settings.path("config-file")? {
             let document = fs::read_to_string(&path)
@@ -151,13 +152,13 @@ impl PlainSettings {
     }
 
     /// Returns the variables that could start another cluster.
-    pub(crate) fn forbidden_variables() -> Vec<String> {
+    pub fn forbidden_variables() -> Vec<String> {
         Self::forbidden_keys().map(env_variable_name).collect()
     }
 
     /// Replaces the files of automatic TLS. Returns false if the member has its own certificates, or none. `is_running`
     /// is true if the settings are those of a running etcd. Fails if the member still has plain URLs.
-    pub(crate) fn replace_auto_tls(
+    pub fn replace_auto_tls(
         &mut self,
         [ca, cert, key]: [String; 3],
         is_running: bool,
@@ -221,13 +222,13 @@ impl PlainSettings {
         })
     }
 
-    pub(crate) fn data_dir(&self) -> Result<PathBuf, String> {
+    pub fn data_dir(&self) -> Result<PathBuf, String> {
         self.path("data-dir")?
             .ok_or_else(|| "etcd has no data directory: add --data-dir to its unit".to_owned())
     }
 
     /// Returns the host and the port of each HTTPS URL in a setting.
-    pub(crate) fn tls_addresses(&self, key: &str) -> Vec<(&str, &str)> {
+    pub fn tls_addresses(&self, key: &str) -> Vec<(&str, &str)> {
         let urls = self
             .variables
             .get(&env_variable_name(key))
@@ -239,7 +240,7 @@ impl PlainSettings {
     }
 
     /// Returns the variables, and the text of any configuration file, which they expect at `file_path`.
-    pub(crate) fn render(self, file_path: String) -> (BTreeMap<String, String>, Option<String>) {
+    pub fn render(self, file_path: String) -> (BTreeMap<String, String>, Option<String>) {
         match self.file {
             Some(file) => (
                 [(env_variable_name("config-file"), file_path)].into(),
