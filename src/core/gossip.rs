@@ -268,6 +268,7 @@ impl Gossip {
     }
 
     /// Makes this node probe, gossip and keep departed members like release 0.4.0, for simulations of mixed versions.
+    #[cfg(feature = "simulation")]
     #[doc(hidden)]
     pub fn disable_sweeps_and_relays(&mut self) {
         self.parts.detector.sweeps_mut().disable();
@@ -278,6 +279,7 @@ impl Gossip {
     }
 
     /// Keeps this node at full speed when it lacks CPU time, as a mutant for simulations of overload.
+    #[cfg(feature = "simulation")]
     #[doc(hidden)]
     pub fn ignore_starvation(&mut self) {
         self.parts.timers.starvation().disable();

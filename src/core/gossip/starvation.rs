@@ -72,6 +72,7 @@ pub(super) struct Starvation {
     starved_since: Instant,
     starved_until: Instant,
     recovering_until: Instant,
+    /// Set only in the simulation of a mutant.
     is_disabled: bool,
 }
 
@@ -87,6 +88,7 @@ impl Starvation {
         }
     }
 
+    #[cfg(feature = "simulation")]
     pub(super) fn disable(&mut self) {
         self.is_disabled = true;
     }

@@ -46,6 +46,7 @@ pub(in crate::gossip) struct Sweeps {
     failures: VecDeque<Instant>,
     /// True while a timer for the next round is scheduled.
     has_timer: bool,
+    /// Set only in simulations of earlier releases.
     is_disabled: bool,
 }
 
@@ -115,6 +116,7 @@ fn ignores_suspicion(id: &NodeId, context: &GossipContext<'_>) -> bool {
 }
 
 impl Sweeps {
+    #[cfg(feature = "simulation")]
     pub(in crate::gossip) fn disable(&mut self) {
         self.is_disabled = true;
     }

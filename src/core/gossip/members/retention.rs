@@ -84,6 +84,7 @@ impl Retention {
         self.voters.contains(id)
     }
 
+    #[cfg(feature = "simulation")]
     pub(crate) fn disable_bounds(&mut self) {
         self.is_unbounded = true;
     }
