@@ -4,8 +4,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    bootstrap::{Attestation, Bootstrap, Cluster, Status},
+    bootstrap::{Attestation, Bootstrap, Cluster, Reason, Status},
     membership::{Member, Membership, ReservedTag},
+    node::Role,
 };
 
 /// Whose list of voters the quorum counts.
@@ -40,14 +41,67 @@ impl VoterSource {
     }
 }
 
-/// Returns true if no server has reported to any agent. One may still be starting, or may only poll, so this must not
-/// decide about data.
-pub fn has_only_agents(membership: &Membership, bootstrap: &Status) -> bool {
-    let cluster = bootstrap.cluster.as_ref();
-    let is_established = cluster.is_some_and(|cluster| cluster.established);
+/// What one agent knows about servers. Every question of the form "is there no server?" is answered from this.
+#[derive(Debug, Clone, Copy)]
+pub struct ServerSigns<'a> {
+    pub membership: &'a Membership,
+    pub bootstrap: &'a Status,
+    /// True if a driver follows the local server.
+    pub has_driver: bool,
+}
 
-    let mut members = counted_members(membership, cluster);
-    bootstrap.server.is_none() && !is_established && !members.any(shows_server)
+impl ServerSigns<'_> {
+    /// Returns true if no server has reported to any agent. One may still be starting, or may only poll, so this must
+    /// not decide about data.
+    pub fn has_only_agents(&self) -> bool {
+        let cluster = self.bootstrap.cluster.as_ref();
+        let is_established = cluster.is_some_and(|cluster| cluster.established);
+
+        let mut members = counted_members(self.membership, cluster);
+        !self.has_local_server() && !is_established && !members.any(shows_server)
+    }
+
+    /// Returns true if the others take this agent, whose record is `me`, for the agent of a server.
+    pub fn is_server_host(&self, me: Option<&Member>) -> bool {
+        self.has_driver || me.is_some_and(shows_server)
+    }
+
+    /// Returns true if there is no cluster and no local server, and no agent is configured to bootstrap one.
+    pub fn is_discovery_only(&self, voters: VoterSource) -> bool {
+        let mut reasons = self.bootstrap.decision.reasons().iter();
+        let never_bootstraps =
+            reasons.any(|reason| matches!(reason, Reason::ExpectNotSet | Reason::Observer));
+
+        never_bootstraps && !self.has_local_server() && voters == VoterSource::None
+    }
+
+    /// Returns true if the agents are the cluster. That no server has reported is not enough, because one may be
+    /// starting, so this agent must be one that `keeps_voters`.
+    pub fn is_serverless(&self, keeps_voters: bool) -> bool {
+        keeps_voters && self.bootstrap.cluster.is_some() && self.has_only_agents()
+    }
+
+    /// Returns true if the members stand for the servers, because no agent has a server or is about to start one.
+    pub fn lists_members_as_servers(&self, voters: VoterSource, is_view_complete: bool) -> bool {
+        if voters == VoterSource::Expected || !self.has_only_agents() {
+            return false;
+        }
+
+        // Departed hosts count, so that a fleet that has shrunk to none has an empty list.
+        let is_plain_host = |member: &Member| {
+            member.role == Role::Server && !expects_cluster(member, self.bootstrap)
+        };
+        self.membership.members.values().any(is_plain_host) || !is_view_complete
+    }
+
+    fn has_local_server(&self) -> bool {
+        self.has_driver || self.bootstrap.server.is_some()
+    }
+}
+
+/// Returns true if the member has a server, or waits for a bootstrap.
+pub fn expects_cluster(member: &Member, bootstrap: &Status) -> bool {
+    shows_server(member) || (member.expect.is_some() && bootstrap.cluster.is_none())
 }
 
 /// Returns true if the member's metadata shows any sign of a server.

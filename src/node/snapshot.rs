@@ -13,7 +13,7 @@ use std::{
 use chronik_core::{
     bootstrap::{Attestation, Reason, Status},
     membership::{Member, Membership},
-    mode,
+    mode::ServerSigns,
     node::{ClusterName, Epoch, NodeId},
     quorum::Quorum,
     succession::VoterListReport,
@@ -182,7 +182,15 @@ pub struct Snapshot {
 impl Snapshot {
     /// Returns true if there is no sign of a server, so that no message may speak of one.
     pub(crate) fn has_only_agents(&self) -> bool {
-        self.server.is_none() && mode::has_only_agents(&self.membership, &self.founding)
+        self.server_signs().has_only_agents()
+    }
+
+    pub(crate) fn server_signs(&self) -> ServerSigns<'_> {
+        ServerSigns {
+            membership: &self.membership,
+            bootstrap: &self.founding,
+            has_driver: self.server.is_some(),
+        }
     }
 
     /// Returns this node's own entry in the member list.

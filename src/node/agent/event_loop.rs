@@ -7,6 +7,7 @@
 //!
 //! If the loop stalls, a watchdog thread exits the process, which releases the state directory's lock.
 
+mod announcements;
 mod input_handlers;
 mod leave;
 pub(super) mod membership_rpc;
@@ -37,15 +38,15 @@ use chronik_rules::disaster_recovery::RECOVERY_AUTHOR;
 use tokio::sync::mpsc;
 
 use self::{
-    leave::LeaveProgress, membership_rpc::MembershipRpcRouter, pending_replies::PendingReplies,
-    per_source_cpu_limit::CpuStopwatch, tcp::TcpExchanges, timerfd::DeadlineTimer,
-    udp::DatagramsEnd,
+    announcements::Announcer, leave::LeaveProgress, membership_rpc::MembershipRpcRouter,
+    pending_replies::PendingReplies, per_source_cpu_limit::CpuStopwatch, tcp::TcpExchanges,
+    timerfd::DeadlineTimer, udp::DatagramsEnd,
 };
 use super::{
     address::bridge_watch::BridgeWatch,
     checks::{absent_members::ProbeReport, crash_watch::CrashWatch},
     events::dispatch::Dispatcher,
-    publishing::publish_snapshots::Publisher,
+    publishing::publish_snapshots::{Publisher, SnapshotSources},
     seeds::{peer_cache::PeerAddressCache, provider_updates::ProviderUpdates},
     state::{
         persist::{CompletedWrite, StatePersister},
@@ -121,7 +122,10 @@ pub(super) struct EventLoop {
     about: Arc<AgentStartupInfo>,
     inputs: EventLoopInputs,
     tcp: TcpExchanges,
+    announcer: Announcer,
+    sources: SnapshotSources,
     publisher: Publisher,
+    handlers: Dispatcher,
     persister: StatePersister,
     peer_cache: PeerAddressCache,
     replies: PendingReplies,
@@ -183,11 +187,12 @@ impl EventLoop {
         machine: Machine,
         state: StateDir,
         inputs: EventLoopInputs,
-        about: Arc<AgentStartupInfo>,
+        sources: SnapshotSources,
         publisher: Publisher,
         outputs: EventLoopOutputs,
         new_key: fn() -> NodeKey,
     ) -> Self {
+        let about = publisher.latest().about.clone();
         let state = Arc::new(state);
         let tcp = TcpExchanges::new(&machine, about.bound.ip());
 
@@ -195,7 +200,10 @@ impl EventLoop {
             machine,
             inputs,
             tcp,
+            announcer: Announcer::default(),
+            sources,
             publisher,
+            handlers: Dispatcher::default(),
             persister: StatePersister::new(state.clone()),
             peer_cache: PeerAddressCache::new(state, about.started.instant),
             replies: PendingReplies::default(),
@@ -216,12 +224,12 @@ impl EventLoop {
 
     /// Makes the event loop watch for a container bridge that hides the advertised address.
     pub(super) fn set_bridge_watch(&mut self, watch: BridgeWatch) {
-        self.publisher.bridge_watch = Some(watch);
+        self.announcer.bridge_watch = Some(watch);
     }
 
     /// Sets the handlers that receive the agent's events.
     pub(super) fn set_handlers(&mut self, handlers: Dispatcher) {
-        self.publisher.handlers = handlers;
+        self.handlers = handlers;
     }
 
     /// Returns the quotas that limit peers' TCP connections and memory use.
@@ -251,9 +259,9 @@ impl EventLoop {
         };
 
         // Every member verifies each version of this agent's tags, so set them before it joins.
-        self.publisher.apply_results(&mut self.machine, now());
-        self.publisher
-            .apply_operator_results(&mut self.machine, now());
+        self.announcer
+            .apply(&mut self.machine, &mut self.sources, now());
+        self.announce_operator_results(now());
 
         while !self.leaving.is_done {
             let wake = self.wait_for_wake(stop.as_mut(), has_stop_fired).await;
@@ -330,9 +338,9 @@ impl EventLoop {
             Some(command) = self.inputs.commands.recv() => WakeReason::Command(command),
             Some(message) = self.inputs.planner.recv() => WakeReason::Planner(Box::new(message)),
             Some(request) = self.inputs.peers.recv() => WakeReason::Peers(request),
-            Some(input) = self.publisher.operator.next_input() => WakeReason::Recovery(input),
-            Some(report) = self.publisher.view.next_report() => WakeReason::Probe(report),
-            () = self.publisher.channels.refresh.notified() => WakeReason::Refresh,
+            Some(input) = self.sources.operator.next_input() => WakeReason::Recovery(input),
+            Some(report) = self.sources.view.next_report() => WakeReason::Probe(report),
+            () = self.sources.channels.refresh.notified() => WakeReason::Refresh,
             Some(update) = self.inputs.provider_updates.recv() => WakeReason::Update(update),
             () = self.timer.wait(deadline, now()) => WakeReason::Timer,
         }
@@ -405,10 +413,10 @@ impl EventLoop {
             dial_backlog,
             port_check,
         ];
-        deadlines
-            .into_iter()
-            .flatten()
-            .fold(self.publisher.next_deadline(&self.machine), Instant::min)
+        deadlines.into_iter().flatten().fold(
+            self.publisher.next_deadline(&self.machine, &self.sources),
+            Instant::min,
+        )
     }
 
     /// Handles the one input that woke the event loop.
@@ -421,7 +429,7 @@ impl EventLoop {
             }
             WakeReason::Refresh => self.publisher.refresh(now),
             WakeReason::Probe((id, outcome)) => {
-                self.publisher.view.tracker.handle_probe(id, outcome, now)
+                self.sources.view.tracker.handle_probe(id, outcome, now)
             }
             WakeReason::Command(command) => self.handle_command(command, now),
             // Each message from the planner of membership changes both updates the shared state and starts a survey.
@@ -460,7 +468,7 @@ impl EventLoop {
         }
 
         let author = self.author(RECOVERY_AUTHOR.parse().ok(), now);
-        self.publisher
+        self.sources
             .operator
             .handle_input(input, &mut self.machine, &author, now);
     }
@@ -475,7 +483,7 @@ impl EventLoop {
         if let Ok(request) = self.inputs.peers.try_recv() {
             peers::handle_request(request, &mut self.machine, &mut self.replies, now);
         }
-        for input in self.publisher.operator.queued_inputs() {
+        for input in self.sources.operator.queued_inputs() {
             self.handle_recovery_input(input, now);
         }
         if let Some(update) = self.inputs.provider_updates.try_recv(now) {
@@ -551,13 +559,15 @@ impl EventLoop {
     /// Publishes a snapshot if the members, the quorum or the bootstrap status have changed, or a refresh is due. With
     /// it, this updates the service manager, the gossip tags and the cache of peers. Otherwise it does nothing.
     fn publish(&mut self, now: Instant) {
-        if !self
-            .publisher
-            .is_due(&self.machine, self.replies.needs_flush(), now)
-        {
+        if !self.publisher.is_due(
+            &self.machine,
+            &self.sources,
+            self.replies.needs_flush(),
+            now,
+        ) {
             return;
         }
-        let has_change = self.publisher.has_change(&self.machine, now);
+        let has_change = self.publisher.has_change(&self.machine, &self.sources, now);
         let began = now + now.elapsed();
 
         // Do not report an in-process restart as stopping, or the service manager would kill the restarted node.
@@ -573,15 +583,17 @@ impl EventLoop {
         // The other tasks' results become gossip tags. A leaving node has already told gossip that it is going, and keeps
         // the tags that it had. It still publishes snapshots, which show local clients that it is leaving.
         if !is_leaving {
-            self.publisher.apply_results(&mut self.machine, now);
+            self.announcer
+                .apply(&mut self.machine, &mut self.sources, now);
         }
-        let needs_snapshot = self.publisher.begin_refresh(&self.machine, now);
+        let needs_snapshot = self
+            .publisher
+            .begin_refresh(&self.machine, &mut self.sources, now);
         if !needs_snapshot {
             return;
         }
         if !is_leaving {
-            self.publisher
-                .apply_operator_results(&mut self.machine, now);
+            self.announce_operator_results(now);
         }
 
         // This updates the members' last contact and round-trip times, which change without a new membership index.
@@ -591,8 +603,15 @@ impl EventLoop {
         let mut quotas = self.tcp.quotas.use_now().to_vec();
         quotas.extend(self.tcp.cpu_limiter.usage(now));
         let writes = self.persister.writes;
-        self.publisher
-            .publish(&self.machine, quotas, writes, self.leaving.deadline, now);
+        let events = self.publisher.publish(
+            &self.machine,
+            &mut self.sources,
+            quotas,
+            writes,
+            self.leaving.deadline,
+            now,
+        );
+        self.handlers.dispatch(events, self.publisher.latest());
         if has_change {
             self.publisher.record_change(began.elapsed());
         }
@@ -602,9 +621,18 @@ impl EventLoop {
         if !is_leaving && self.machine.fault().is_none() {
             let members = self.machine.membership().members.values();
             let others = members.filter(|member| member.id != self.about.id);
-            let listed = others.filter(|member| self.publisher.view.tracker.is_listed(member.id));
+            let listed = others.filter(|member| self.sources.view.tracker.is_listed(member.id));
             self.peer_cache.save_if_changed(listed, now);
         }
+    }
+
+    /// Gossips what the operator announces, and reaps terminated members. This reads the tags of every member.
+    fn announce_operator_results(&mut self, now: Instant) {
+        let server = self.publisher.server();
+        let encryption = &self.publisher.latest().encryption;
+        self.sources
+            .operator
+            .announce(&mut self.machine, server, encryption, now);
     }
 
     /// Carries out the state machine's output: handles its events, sends its packets, publishes the agent's state, and
@@ -617,7 +645,7 @@ impl EventLoop {
         // An unknown node has answered at a seed whose listing may be outdated, so the providers are asked to poll
         // again.
         if self.machine.take_poll_request() {
-            self.publisher
+            self.sources
                 .channels
                 .seed_poll_requested
                 .send_replace(Some(now));
@@ -625,7 +653,9 @@ impl EventLoop {
 
         // The council carries the requests between agents, and the planners' shared verdict and history.
         let shared_state = self.machine.council().replica().state();
-        self.publisher.update_shared(shared_state, now);
+        if self.sources.operator.record_shared(shared_state) {
+            self.publisher.refresh(now);
+        }
         while let Some(event) = self.machine.council().poll_event() {
             self.rpc_router.handle_event(event, &mut self.machine, now);
         }
@@ -639,7 +669,7 @@ impl EventLoop {
         self.tcp.start_dials(&mut self.machine, dial_time);
         self.publish(now);
         // A probe gets little time for its first response, so the time that this iteration has taken must not count.
-        self.publisher.view.run_probes(now + now.elapsed());
+        self.sources.view.run_probes(now + now.elapsed());
         self.flush_replies();
 
         // The loop ends at the deadline even if the leave has not been announced.

@@ -26,7 +26,7 @@ use super::{
         handler::{self, Handler},
         user_events::UserEventTask,
     },
-    publishing::publish_snapshots::Publisher,
+    publishing::publish_snapshots::{Publisher, SnapshotSources},
     quarantine::Clearance,
     seeds::{cloud_tags, provider_updates, seed_polling},
     state::{
@@ -253,9 +253,9 @@ impl Agent {
 
         // The publisher makes the first snapshot. The handle reads the snapshots, sends commands to the event loop, and
         // carries the operator's state.
-        let (publisher, snapshots) =
-            Publisher::new(&machine, about.clone(), &pollers, loop_hooks, &remembered);
-        let mut handle = operator.attach(create_handle(snapshots, command_tx, &publisher, &config));
+        let sources = SnapshotSources::new(&about, &pollers, loop_hooks, &remembered);
+        let (publisher, snapshots) = Publisher::new(&machine, about, &sources);
+        let mut handle = operator.attach(create_handle(snapshots, command_tx, &sources, &config));
         handle.peers = PeersLink::new(peers_tx);
         let channels = &handle.channels;
         channels.is_draining.send_replace(is_draining);
@@ -266,7 +266,7 @@ impl Agent {
         cloud_tags::restore(&config.state_dir, &pollers, &handle);
 
         let event_loop = Box::new(EventLoop::new(
-            machine, state, inputs, about, publisher, outputs, new_key,
+            machine, state, inputs, sources, publisher, outputs, new_key,
         ));
 
         Ok(Self {
@@ -437,15 +437,15 @@ async fn supervise(
     Ok(exit)
 }
 
-/// Creates the handle, which shares the publisher's channels.
+/// Creates the handle, which shares the event loop's channels.
 fn create_handle(
     snapshots: watch::Receiver<Arc<Snapshot>>,
     commands: mpsc::Sender<Command>,
-    publisher: &Publisher,
+    sources: &SnapshotSources,
     config: &Config,
 ) -> Handle {
     let mut handle = Handle::new(snapshots, commands);
-    handle.channels = publisher.channels.clone();
+    handle.channels = sources.channels.clone();
 
     let has_clients = config.flags.dns.is_some() || !config.flags.hooks().is_empty();
     handle.channels.has_clients.send_replace(has_clients);

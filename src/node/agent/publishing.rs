@@ -1,6 +1,5 @@
 //! Turns the event loop's state into snapshots and log messages.
 
-mod announcements;
 mod directive_log;
 mod member_servers;
 pub(super) mod publish_snapshots;

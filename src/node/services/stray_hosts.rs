@@ -2,17 +2,7 @@
 //!
 //! Such a host may be the first of a real cluster, so the plain members no longer stand for the servers.
 
-use chronik_core::{
-    bootstrap::Status,
-    membership::{Member, Membership},
-    mode::shows_server,
-    node::Role,
-};
-
-/// Returns true if the member has a server, or waits for a bootstrap.
-pub(crate) fn expects_cluster(member: &Member, bootstrap: &Status) -> bool {
-    shows_server(member) || (member.expect.is_some() && bootstrap.cluster.is_none())
-}
+use chronik_core::{bootstrap::Status, membership::Membership, mode::expects_cluster, node::Role};
 
 /// Returns the sorted names of the live stray hosts. There are none if they would
 /// outnumber the plain ones, as in the first start of a cluster.

@@ -9,7 +9,7 @@ use std::{
 use chronik_core::{
     bootstrap,
     membership::Membership,
-    mode::{self, VoterSource},
+    mode::{ServerSigns, VoterSource},
     node::NodeId,
     problem_code::Code,
     quorum::Quorum,
@@ -219,8 +219,16 @@ impl Facts<'_> {
     }
 
     pub(super) fn has_only_agents(&self) -> bool {
-        let has_driver = self.server.is_some() || self.verdict.is_some();
-        !has_driver && mode::has_only_agents(self.membership, self.bootstrap)
+        // Only the agent of a leader that has a driver makes a verdict.
+        self.verdict.is_none() && self.server_signs().has_only_agents()
+    }
+
+    pub(super) fn server_signs(&self) -> ServerSigns<'_> {
+        ServerSigns {
+            membership: self.membership,
+            bootstrap: self.bootstrap,
+            has_driver: self.server.is_some(),
+        }
     }
 
     pub(super) fn is_voter(&self) -> bool {

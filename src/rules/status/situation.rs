@@ -1,9 +1,8 @@
 //! Works out the cluster's phase, on which the problems and their advice depend.
 
 use chronik_core::{
-    bootstrap::{Attestation, Reason},
+    bootstrap::Attestation,
     membership::{Member, MemberStatus},
-    mode::VoterSource,
     problem_code::Code,
     quorum::QuorumStatus,
     shared_state::{
@@ -370,7 +369,10 @@ fn phase(facts: &Facts<'_>, voters: &[VoterState], available: usize) -> Phase {
     if quorum.status == QuorumStatus::Conflict {
         return Phase::Conflict;
     }
-    if is_discovery_only(facts) {
+    if facts
+        .server_signs()
+        .is_discovery_only(facts.voter_list.source)
+    {
         return Phase::DiscoveryOnly;
     }
 
@@ -425,16 +427,4 @@ fn may_be_running(facts: &Facts<'_>, voter: &VoterState) -> bool {
     // A silent agent says nothing about its server, unless the local server has lost its leader too.
     let is_agent_silent = !voter.is_in_contact && voter.agent != Some(MemberStatus::Left);
     is_agent_silent && facts.may_follow_leader()
-}
-
-/// Returns true if there is no cluster and no local server, and no agent is configured to bootstrap one.
-fn is_discovery_only(facts: &Facts<'_>) -> bool {
-    let bootstrap = facts.bootstrap;
-    let never_bootstraps = bootstrap
-        .decision
-        .reasons()
-        .iter()
-        .any(|reason| matches!(reason, Reason::ExpectNotSet | Reason::Observer));
-    let has_server = facts.server.is_some() || bootstrap.server.is_some();
-    never_bootstraps && !has_server && facts.voter_list.source == VoterSource::None
 }

@@ -32,6 +32,18 @@ pub(crate) enum BridgeVerdict {
     Unreached,
 }
 
+impl BridgeVerdict {
+    /// Returns true if the agent must not become an initial member yet, because its address is likely to change.
+    pub(crate) fn delays_bootstrap(self) -> bool {
+        matches!(self, Self::Undecided | Self::Move(_))
+    }
+
+    /// Returns true if clients must not be sent to the present address.
+    pub(crate) fn withholds_endpoints(self) -> bool {
+        self.delays_bootstrap() || self == Self::Unverified
+    }
+}
+
 /// The watch of an agent that has chosen one of its own addresses. Call [`Self::update`] at least once a second.
 #[derive(Debug)]
 pub(crate) struct BridgeWatch {

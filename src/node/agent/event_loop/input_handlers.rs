@@ -39,7 +39,8 @@ impl EventLoop {
             Command::Leave { reply } => {
                 self.replies.reply_after_leave(reply);
                 if self.leaving.deadline.is_none() {
-                    self.publisher.withdraw_endpoints(&mut self.machine, now);
+                    self.announcer
+                        .withdraw_endpoints(&mut self.machine, &mut self.sources, now);
                 }
                 self.stop(now);
             }
@@ -226,13 +227,14 @@ impl EventLoop {
             } => {
                 // No version of the record may have a new endpoint without the failure of its check.
                 if self.leaving.deadline.is_none() {
-                    self.publisher.apply_results(&mut self.machine, now);
+                    self.announcer
+                        .apply(&mut self.machine, &mut self.sources, now);
                 }
                 let announced = self.machine.announce(endpoints, tags, now);
                 self.replies.reply_after_iteration(reply, announced);
             }
             ConfigureCommand::Providers { reports, reply } => {
-                self.publisher.providers.replace(reports);
+                self.sources.providers.replace(reports);
                 self.apply_provider_results(now);
                 self.replies.reply_after_iteration(reply, ());
             }
@@ -266,7 +268,8 @@ impl EventLoop {
         }
 
         // The leader must not learn that a server waits to join before it learns its version.
-        self.publisher
+        self.sources
+            .operator
             .announce_installed_version(&mut self.machine, now);
         self.machine.server_attests(report, now);
     }
@@ -284,7 +287,7 @@ impl EventLoop {
         self.machine.server_was_polled(status.answers);
         if is_silent {
             self.machine.server_is_silent(now);
-        } else if !status.answers && self.publisher.is_poll_inconclusive() {
+        } else if !status.answers && self.sources.operator.is_poll_inconclusive() {
             // The poll could not tell whether the server is up, so it is announced as neither up nor down.
             self.machine.server_is_unknown(now);
         }
@@ -310,9 +313,9 @@ impl EventLoop {
     /// Stores the provider update `first`, and all that are queued behind it.
     pub(super) fn handle_provider_updates(&mut self, first: SeedUpdate, now: Instant) {
         // `update` returns true if the update carries a new poll, and not just another change of status.
-        let mut has_polled = self.publisher.providers.update(first);
+        let mut has_polled = self.sources.providers.update(first);
         while let Some(update) = self.inputs.provider_updates.try_recv(now) {
-            has_polled |= self.publisher.providers.update(update);
+            has_polled |= self.sources.providers.update(update);
         }
 
         // Applying results rescans all seeds and starts a round of dials, so do it once for all providers.
@@ -330,15 +333,16 @@ impl EventLoop {
 
     /// Passes the providers' current seeds, zone and region to the state machine.
     fn apply_provider_results(&mut self, now: Instant) {
-        self.publisher
+        self.sources
             .providers
             .announce_location(&mut self.machine, now);
         // The first join must not offer an address that a container bridge may hide.
-        if self.publisher.bridge_watch.is_some() && self.leaving.deadline.is_none() {
-            self.publisher.apply_results(&mut self.machine, now);
+        if self.announcer.bridge_watch.is_some() && self.leaving.deadline.is_none() {
+            self.announcer
+                .apply(&mut self.machine, &mut self.sources, now);
         }
 
-        let providers = self.publisher.channels.seeds.borrow();
+        let providers = self.sources.channels.seeds.borrow();
         self.machine.set_providers(&providers, now);
     }
 

@@ -8,28 +8,20 @@ use std::{
 };
 
 use chronik_core::{
-    gossip::{DialStats, Gossip},
-    machine::Machine,
-    membership::Membership,
-    mode::shows_server,
-    node::NodeId,
-    view::View,
+    gossip::DialStats, machine::Machine, membership::Membership, node::NodeId,
+    quorum::QuorumStatus, view::View,
 };
 use chronik_os::quota::QuotaUsage;
-use chronik_rules::planner::SharedState;
 use chronik_servers::PolledServerStatus;
 use tokio::sync::watch;
 
 use super::{
-    announcements, directive_log, member_servers, snapshot_schedule::SnapshotSchedule,
-    view_driver::ViewDriver, wait_reason_log::ReasonLog,
+    directive_log, member_servers, snapshot_schedule::SnapshotSchedule, view_driver::ViewDriver,
+    wait_reason_log::ReasonLog,
 };
 use crate::{
     agent::{
-        address::bridge_watch::{BridgeVerdict, BridgeWatch},
-        events::{
-            dispatch::Dispatcher, server_changes::ServerChanges, snapshot_diff::SnapshotDiffer,
-        },
+        events::{server_changes::ServerChanges, snapshot_diff::SnapshotDiffer},
         seeds::provider_reports::ProviderReports,
     },
     handle::LoopChannels,
@@ -50,24 +42,42 @@ const REFRESH_SLACK: Duration = Duration::from_millis(400);
 /// Log target of the per-member messages, for use in `--log-level`.
 const MEMBERS_LOG_TARGET: &str = "chronik_agent::members";
 
+/// What a snapshot is made of, beside the state machine. The event loop owns these, and forwards their inputs to them.
+pub(crate) struct SnapshotSources {
+    pub(crate) channels: Arc<LoopChannels>,
+    pub(crate) providers: ProviderReports,
+    pub(crate) view: ViewDriver,
+    pub(crate) operator: LoopHooks,
+}
+
+impl SnapshotSources {
+    pub(crate) fn new(
+        about: &Arc<AgentStartupInfo>,
+        pollers: &[ProviderPoller],
+        operator: LoopHooks,
+        remembered: &BTreeMap<SocketAddr, NodeId>,
+    ) -> Self {
+        let channels = Arc::new(LoopChannels::default());
+        Self {
+            providers: ProviderReports::new(pollers, about.clone(), channels.clone()),
+            view: ViewDriver::new(remembered, about),
+            operator,
+            channels,
+        }
+    }
+}
+
 /// The publisher of the agent's state for the API and other tasks.
 pub(crate) struct Publisher {
     about: Arc<AgentStartupInfo>,
-    pub(crate) providers: ProviderReports,
-    /// `None` unless the agent has chosen one of its own addresses, and can restart itself.
-    pub(crate) bridge_watch: Option<BridgeWatch>,
-    pub(crate) channels: Arc<LoopChannels>,
     /// The observed state of the local server, if a driver polls it.
     server: Option<Arc<PolledServerStatus>>,
-    pub(crate) operator: LoopHooks,
     latest: Arc<FullSnapshot>,
     /// Wakes the readers that wait for a change.
     snapshots: watch::Sender<Arc<Snapshot>>,
-    pub(crate) view: ViewDriver,
     server_changes: ServerChanges,
     differ: SnapshotDiffer,
     reasons: ReasonLog,
-    pub(crate) handlers: Dispatcher,
     refresh_at: Instant,
     schedule: SnapshotSchedule,
 }
@@ -77,41 +87,37 @@ impl Publisher {
     pub(crate) fn new(
         machine: &Machine,
         about: Arc<AgentStartupInfo>,
-        pollers: &[ProviderPoller],
-        operator: LoopHooks,
-        remembered: &BTreeMap<SocketAddr, NodeId>,
+        sources: &SnapshotSources,
     ) -> (Self, watch::Receiver<Arc<Snapshot>>) {
         let now = about.started.instant;
-        let channels = Arc::new(LoopChannels::default());
-        let providers = ProviderReports::new(pollers, about.clone(), channels.clone());
         let first = Arc::new(Snapshot {
             notices: Arc::new(History::starting_after(about.index_base())),
-            ..snapshot(machine, &about, providers.current(), None, None, now)
+            ..snapshot(
+                machine,
+                &about,
+                sources.providers.current(),
+                None,
+                None,
+                now,
+            )
         });
 
-        let view = ViewDriver::new(remembered, &about);
         let differ = SnapshotDiffer::new(&first);
         let (snapshots, receiver) = watch::channel(first.clone());
         let latest = Arc::new(FullSnapshot {
             versions: versions(machine),
             ..FullSnapshot::new(first)
         });
-        channels.latest.send_replace(Some(latest.clone()));
+        sources.channels.latest.send_replace(Some(latest.clone()));
 
         let publisher = Self {
             about,
-            providers,
-            bridge_watch: None,
-            channels,
             server: None,
-            operator,
             latest,
             snapshots,
-            view,
             server_changes: ServerChanges::default(),
             differ,
             reasons: ReasonLog::default(),
-            handlers: Dispatcher::default(),
             refresh_at: now,
             schedule: SnapshotSchedule::new(now),
         };
@@ -119,19 +125,19 @@ impl Publisher {
     }
 
     /// Returns the time at which the event loop must wake up to publish the agent's state again.
-    pub(crate) fn next_deadline(&self, machine: &Machine) -> Instant {
+    pub(crate) fn next_deadline(&self, machine: &Machine, sources: &SnapshotSources) -> Instant {
         let paused_until = self.schedule.paused_until();
-        let has_news = self.is_outdated(machine) || self.has_discovery_news();
+        let has_news = self.is_outdated(machine, sources) || self.has_discovery_news(sources);
         let changes = [
             has_news.then_some(paused_until),
-            self.view.next_update(),
+            sources.view.next_update(),
             self.server_changes.deadline(),
         ];
         changes
             .into_iter()
             .flatten()
             .map(|at| at.max(paused_until))
-            .chain(self.view.tracker.next_probe())
+            .chain(sources.view.tracker.next_probe())
             .fold(self.refresh_at + REFRESH_SLACK, Instant::min)
     }
 
@@ -141,67 +147,13 @@ impl Publisher {
         self.schedule.record_activity(now);
     }
 
-    /// Exchanges the latest results between the state machine and the other tasks.
-    pub(crate) fn apply_results(&mut self, machine: &mut Machine, now: Instant) {
-        self.publish_join_results(machine.gossip());
-        let is_address_pending = self.watch_bridge(machine, now);
-
-        announcements::apply(machine, &self.channels, is_address_pending, now);
+    pub(crate) fn latest(&self) -> &Arc<FullSnapshot> {
+        &self.latest
     }
 
-    /// Gossips what the operator announces, and reaps terminated members. This reads the tags of every member.
-    pub(crate) fn apply_operator_results(&mut self, machine: &mut Machine, now: Instant) {
-        let last = self.latest.clone();
-        self.operator
-            .announce(machine, self.server.as_deref(), &last.encryption, now);
-    }
-
-    /// Drains the host for the rest of this run, so that the others do not take its leave for a restart.
-    pub(crate) fn withdraw_endpoints(&mut self, machine: &mut Machine, now: Instant) {
-        let me = machine.membership().members.get(&self.about.id);
-        if me.is_none_or(|me| me.endpoints.is_empty() || shows_server(me)) {
-            return;
-        }
-
-        self.channels.is_draining.send_replace(true);
-        self.apply_results(machine, now);
-    }
-
-    /// Passes what gossip has learnt about this host to the tasks that may restart the agent.
-    fn publish_join_results(&self, gossip: &Gossip) {
-        let refused_epoch = gossip.refused_epoch();
-        if *self.channels.refused_epoch.borrow() != refused_epoch {
-            self.channels.refused_epoch.send_replace(refused_epoch);
-        }
-
-        let alias_seeds = gossip.alias_seeds();
-        if *self.channels.addresses.alias_seeds.borrow() != alias_seeds {
-            self.channels
-                .addresses
-                .alias_seeds
-                .send_replace(alias_seeds);
-        }
-    }
-
-    /// Passes the verdict on the advertised address to bootstrap, to the status, and to the task that restarts the agent.
-    /// Returns true if the agent may be about to move.
-    fn watch_bridge(&mut self, machine: &mut Machine, now: Instant) -> bool {
-        let Some(watch) = &mut self.bridge_watch else {
-            return false;
-        };
-        let verdict = watch.update(machine, &self.providers.current().providers, now);
-
-        let is_pending = matches!(verdict, BridgeVerdict::Undecided | BridgeVerdict::Move(_));
-        machine.await_address(is_pending);
-        self.operator
-            .set_unreached(verdict == BridgeVerdict::Unreached);
-        if let BridgeVerdict::Move(addr) = verdict {
-            self.channels
-                .addresses
-                .outer_address
-                .send_replace(Some(addr));
-        }
-        is_pending || verdict == BridgeVerdict::Unverified
+    /// Returns the latest observation of the local server, which may be newer than the latest snapshot.
+    pub(crate) fn server(&self) -> Option<&PolledServerStatus> {
+        self.server.as_deref()
     }
 
     /// Stores the latest observation of the local server.
@@ -216,35 +168,31 @@ impl Publisher {
         self.server = Some(Arc::new(latest));
     }
 
-    /// Gossips the version of the installed server, without waiting for the next snapshot.
-    pub(crate) fn announce_installed_version(&self, machine: &mut Machine, now: Instant) {
-        self.operator.announce_installed_version(machine, now);
-    }
-
-    /// Returns true if the latest poll could not tell whether the server is up.
-    pub(crate) fn is_poll_inconclusive(&self) -> bool {
-        self.operator.is_poll_inconclusive()
-    }
-
-    /// Stores the planners' shared state.
-    pub(crate) fn update_shared(&mut self, latest: &SharedState, now: Instant) {
-        if self.operator.record_shared(latest) {
-            self.refresh(now);
-        }
-    }
-
     /// Returns true if a refresh is due, or a change that need not wait for others. None waits if it concerns the cluster,
     /// or if it `is_awaited` by a client whose next read must show it.
-    pub(crate) fn is_due(&self, machine: &Machine, is_awaited: bool, now: Instant) -> bool {
+    pub(crate) fn is_due(
+        &self,
+        machine: &Machine,
+        sources: &SnapshotSources,
+        is_awaited: bool,
+        now: Instant,
+    ) -> bool {
         let concerns_cluster = self.has_cluster_news(machine)
             && (machine.founding().cluster.is_some() || self.latest.founding.cluster.is_some());
         let may_publish = is_awaited || concerns_cluster || now >= self.schedule.paused_until();
-        now >= self.refresh_at || (may_publish && self.has_change(machine, now))
+        now >= self.refresh_at || (may_publish && self.has_change(machine, sources, now))
     }
 
     /// Returns true if the agent's state has changed since it was last published.
-    pub(crate) fn has_change(&self, machine: &Machine, now: Instant) -> bool {
-        self.is_outdated(machine) || self.has_discovery_news() || self.is_view_due(now)
+    pub(crate) fn has_change(
+        &self,
+        machine: &Machine,
+        sources: &SnapshotSources,
+        now: Instant,
+    ) -> bool {
+        self.is_outdated(machine, sources)
+            || self.has_discovery_news(sources)
+            || self.is_view_due(sources, now)
     }
 
     /// Records how long it took to publish the change in the latest snapshot.
@@ -255,37 +203,45 @@ impl Publisher {
     }
 
     /// Schedules the next refresh, and returns true if this one needs a snapshot.
-    pub(crate) fn begin_refresh(&mut self, machine: &Machine, now: Instant) -> bool {
+    pub(crate) fn begin_refresh(
+        &mut self,
+        machine: &Machine,
+        sources: &mut SnapshotSources,
+        now: Instant,
+    ) -> bool {
         self.refresh_at = now + REFRESH_INTERVAL;
 
         // The operator's rules, and the view, tell the time by the snapshots.
         let has_server = self.server.is_some() || machine.founding().server.is_some();
-        let tracker = &self.view.tracker;
-        let is_view_busy =
-            !tracker.current().is_complete() || tracker.is_probing() || self.is_view_due(now);
-        if has_server || is_view_busy || self.is_outdated(machine) {
+        let tracker = &sources.view.tracker;
+        let is_view_busy = !tracker.current().is_complete()
+            || tracker.is_probing()
+            || self.is_view_due(sources, now);
+        if has_server || is_view_busy || self.is_outdated(machine, sources) {
             self.schedule.record_activity(now);
         }
 
         let taken = self.latest.taken;
         let members = machine.membership().members.len();
-        let has_operator_news = self.operator.take_news(machine);
-        has_operator_news || self.has_discovery_news() || self.schedule.is_due(taken, members, now)
+        let has_operator_news = sources.operator.take_news(machine);
+        has_operator_news
+            || self.has_discovery_news(sources)
+            || self.schedule.is_due(taken, members, now)
     }
 
-    fn is_view_due(&self, now: Instant) -> bool {
-        let deadlines = [self.view.next_update(), self.server_changes.deadline()];
+    fn is_view_due(&self, sources: &SnapshotSources, now: Instant) -> bool {
+        let deadlines = [sources.view.next_update(), self.server_changes.deadline()];
         deadlines.into_iter().flatten().any(|at| at <= now)
     }
 
     /// A provider's poll gets a snapshot, but does not end the fleet's rest.
-    fn has_discovery_news(&self) -> bool {
-        self.latest.discovery.index != self.providers.current().index
+    fn has_discovery_news(&self, sources: &SnapshotSources) -> bool {
+        self.latest.discovery.index != sources.providers.current().index
     }
 
-    fn is_outdated(&self, machine: &Machine) -> bool {
+    fn is_outdated(&self, machine: &Machine, sources: &SnapshotSources) -> bool {
         let last = &self.latest;
-        last.membership.index != self.view.tracker.members_index(machine.membership())
+        last.membership.index != sources.view.tracker.members_index(machine.membership())
             || self.has_cluster_news(machine)
     }
 
@@ -295,15 +251,16 @@ impl Publisher {
     }
 
     /// Publishes the agent's state and logs what has changed since the last time. `leave_by` is the leave deadline, if
-    /// the agent is leaving.
+    /// the agent is leaving. Returns the new events, for their handlers.
     pub(crate) fn publish(
         &mut self,
         machine: &Machine,
+        sources: &mut SnapshotSources,
         mut quotas: Vec<QuotaUsage>,
         writes: StateWriteStats,
         leave_by: Option<Instant>,
         now: Instant,
-    ) {
+    ) -> Vec<Arc<Event>> {
         quotas.extend(dial_usage(machine.gossip().dial_use()));
         let last = self.latest.clone();
         let server = self.server.clone();
@@ -314,7 +271,7 @@ impl Publisher {
             ..snapshot(
                 machine,
                 &self.about,
-                self.providers.current(),
+                sources.providers.current(),
                 server,
                 leave_by,
                 now,
@@ -322,26 +279,26 @@ impl Publisher {
         };
 
         let has_new_view = if next.leaving {
-            self.view.stop();
+            sources.view.stop();
             false
         } else {
-            self.view.update(
+            sources.view.update(
                 machine,
-                &self.channels,
-                &self.operator.confirmed_servers(),
+                &sources.channels,
+                &sources.operator.confirmed_servers(),
                 now,
             )
         };
-        let view = self.view.tracker.current().clone();
+        let view = sources.view.tracker.current().clone();
         Arc::make_mut(&mut next.membership).index =
-            self.view.tracker.members_index(machine.membership());
+            sources.view.tracker.members_index(machine.membership());
 
         let Assessment {
             status,
             notices: operator_notices,
             has_changed: has_new_status,
-        } = self.operator.assess(&next, &view, now);
-        let servers = self.list_servers(&next, machine, &view);
+        } = sources.operator.assess(&next, &view, now);
+        let servers = self.list_servers(&next, machine, &mut sources.operator, &view);
 
         let mut notices = self.differ.diff(&last, &next, &status);
         notices.extend(operator_notices);
@@ -349,9 +306,14 @@ impl Publisher {
         let list = view.members().and(servers.list.as_ref().ok());
         notices.extend(
             self.server_changes
-                .poll(list, self.view.tracker.activity(), &next),
+                .poll(list, sources.view.tracker.activity(), &next),
         );
-        for received in self.channels.user_events.received.send_replace(Vec::new()) {
+        for received in sources
+            .channels
+            .user_events
+            .received
+            .send_replace(Vec::new())
+        {
             let sender = next.membership.members.get(&received.sender);
             notices.push(Event::of_user(received, sender, now));
         }
@@ -363,7 +325,7 @@ impl Publisher {
             log_changes(&last.membership, &next.membership);
         }
         // These log the operator's findings, and each reason to wait that has lasted for a few seconds.
-        self.operator.log_findings(&status, now);
+        sources.operator.log_findings(&status, now);
         self.reasons.update(&next, now);
         directive_log::log_new(&last, &next);
 
@@ -375,25 +337,42 @@ impl Publisher {
             versions: member_versions,
             voter_list: machine.voter_list().clone(),
         };
-        self.replace_snapshot(full, has_new_answers);
+        self.replace_snapshot(full, &sources.channels, has_new_answers);
 
-        self.handlers.dispatch(new_events, &self.latest);
+        // The new status is announced only now that its snapshot can be read.
+        sources.operator.publish_status(&self.about);
+        new_events
     }
 
-    fn list_servers(&mut self, next: &Snapshot, machine: &Machine, view: &View) -> ShownServers {
+    fn list_servers(
+        &self,
+        next: &Snapshot,
+        machine: &Machine,
+        operator: &mut LoopHooks,
+        view: &View,
+    ) -> ShownServers {
         if next.leaving {
             return self.latest.servers.clone();
         }
 
-        let list = if member_servers::applies(next, machine.voter_list().source, view) {
+        let is_conflict = next.quorum.status == QuorumStatus::Conflict;
+        let signs = next.server_signs();
+        let lists_members =
+            signs.lists_members_as_servers(machine.voter_list().source, view.is_complete());
+        let list = if lists_members && !is_conflict {
             member_servers::list(next, view)
         } else {
-            self.operator.usable_servers(next, view)
+            operator.usable_servers(next, view)
         };
         self.latest.servers.next(list, view)
     }
 
-    fn replace_snapshot(&mut self, next: FullSnapshot, has_new_answers: bool) {
+    fn replace_snapshot(
+        &mut self,
+        next: FullSnapshot,
+        channels: &LoopChannels,
+        has_new_answers: bool,
+    ) {
         // A reader that waits for a change is not woken for a refresh.
         let wakes_readers = has_new_answers || has_changed(&self.latest, &next);
         if has_new_answers {
@@ -401,14 +380,11 @@ impl Publisher {
         }
 
         self.latest = Arc::new(next);
-        self.channels.latest.send_replace(Some(self.latest.clone()));
+        channels.latest.send_replace(Some(self.latest.clone()));
         self.snapshots.send_if_modified(|current| {
             *current = self.latest.public.clone();
             wakes_readers
         });
-
-        // The new status is announced only now that its snapshot can be read.
-        self.operator.publish_status(&self.about);
     }
 }
 

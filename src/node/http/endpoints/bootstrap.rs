@@ -13,6 +13,7 @@ use chronik_core::{
         Reason, ResetRefused, Status, VoterRef, VoterReport, WaitCause,
     },
     membership::ReservedTag,
+    mode::ServerSigns,
     node::check_endpoint,
     succession,
 };
@@ -303,12 +304,11 @@ fn current_decision_response(api: &Api) -> Response {
     ))
 }
 
-/// Returns true if the agents keep the voters. That no server has reported is not enough, because one may be starting.
-fn is_serverless(bootstrap: &Status, snapshot: &Snapshot) -> bool {
-    let keeps_voters = snapshot.myself().is_some_and(|me| {
+/// Returns true if this agent takes part in keeping the list of voters.
+fn keeps_voters(snapshot: &Snapshot) -> bool {
+    snapshot.myself().is_some_and(|me| {
         succession::replaces_voters(me) || ReservedTag::Succession.of(&me.tags).is_some()
-    });
-    keeps_voters && bootstrap.cluster.is_some() && snapshot.has_only_agents()
+    })
 }
 
 /// Converts the bootstrap state to its API form. The local role, founders and voters are set only if the server may
@@ -318,12 +318,16 @@ pub(crate) fn to_api_bootstrap(
     snapshot: &Snapshot,
 ) -> schema::BootstrapResponse {
     let overview = summary(bootstrap);
+    let signs = ServerSigns {
+        bootstrap,
+        ..snapshot.server_signs()
+    };
     let mut response = schema::BootstrapResponse {
         index: bootstrap.index,
         decision: overview.decision,
         cluster_id: overview.cluster_id,
         established: overview.established,
-        serverless: is_serverless(bootstrap, snapshot),
+        serverless: signs.is_serverless(keeps_voters(snapshot)),
         config_index: overview.config_index,
         me: None,
         founders: None,

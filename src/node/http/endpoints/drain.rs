@@ -10,7 +10,12 @@ use axum::{
     http::{HeaderMap, StatusCode},
     response::Response,
 };
-use chronik_core::{membership::MemberStatus, mode::shows_server, node::Role, view::check_results};
+use chronik_core::{
+    membership::MemberStatus,
+    mode::{ServerSigns, expects_cluster},
+    node::Role,
+    view::check_results,
+};
 use chronik_rules::status::list;
 use tokio::time::timeout;
 
@@ -67,8 +72,12 @@ pub(crate) async fn post(
 
 fn has_server(api: &Api) -> bool {
     let snapshot = api.handle.snapshot();
-    let has_reported = snapshot.myself().is_some_and(shows_server);
-    api.shared.driver.is_some() || has_reported
+    // The snapshot shows a driver only after its first poll.
+    let signs = ServerSigns {
+        has_driver: api.shared.driver.is_some(),
+        ..snapshot.server_signs()
+    };
+    signs.is_server_host(snapshot.myself())
 }
 
 /// Stores the change and passes it to the event loop. A failed write gives only a warning, because a broken disk is a
@@ -119,9 +128,9 @@ fn require_current_lists(handle: &Handle) -> Result<(), Problem> {
     let snapshot = handle.snapshot();
     let strays = stray_hosts::names(&snapshot.membership, &snapshot.founding);
 
-    let may_be_listed = snapshot.myself().is_some_and(|me| {
-        me.role == Role::Server && !stray_hosts::expects_cluster(me, &snapshot.founding)
-    });
+    let may_be_listed = snapshot
+        .myself()
+        .is_some_and(|me| me.role == Role::Server && !expects_cluster(me, &snapshot.founding));
     if strays.is_empty() || !may_be_listed {
         return Ok(());
     }
