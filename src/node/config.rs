@@ -11,7 +11,7 @@ mod error;
 pub(crate) mod event_hook;
 mod file;
 #[cfg(all(feature = "tls", feature = "backup"))]
-pub(crate) mod file_settings;
+pub mod file_settings;
 mod flag_definition;
 pub mod flags;
 mod host_defaults;
@@ -33,7 +33,9 @@ use chronik_core::{
     bootstrap::{BootstrapPolicy, FounderExpectation},
     node::NodeName,
 };
+use chronik_os::kubernetes::pod_ordinal;
 use chronik_providers::Spec;
+use chronik_servers::{Kind, ServerFlag};
 
 #[doc(hidden)]
 pub use self::error::explain_spec_error;
@@ -51,8 +53,6 @@ pub use self::{
     replace_and_reap_timeouts::{ReapAfter, ReplaceFailed},
     runtime_config_change::Change,
 };
-use chronik_os::kubernetes::pod_ordinal;
-use chronik_servers::ServerFlag;
 
 /// The config file of the systemd unit.
 pub const SYSTEM_FILE: &str = "/etc/chronik-agent.toml";
@@ -220,6 +220,12 @@ fn check_features(flags: &ParsedFlags) -> Result<(), ConfigError> {
         }
     }
 
+    if !cfg!(feature = "drivers")
+        && let Some(server) = &flags.server
+        && server.kind() != Kind::Hooks
+    {
+        return Err(missing_feature("drivers", "server", server));
+    }
     if !cfg!(feature = "backup")
         && let Some(url) = &flags.backup.url
     {
@@ -376,6 +382,20 @@ mod tests {
     }
 
     const UUID: &str = "0191b3a0-0000-7000-8000-000000000001";
+
+    #[cfg(not(feature = "drivers"))]
+    #[test]
+    fn build_without_drivers_refuses_their_kinds() {
+        let parsed = config_from_flags([("server", "etcd")]).unwrap_err();
+        assert!(parsed.to_string().contains("`drivers` feature"), "{parsed}");
+
+        let mut flags = config_from_flags([("server", "api")]).unwrap().flags;
+        let url = "http://127.0.0.1:2379".parse().unwrap();
+        flags.server = Some(chronik_servers::ServerFlag::Etcd(url));
+
+        let built = check_features(&flags).unwrap_err();
+        assert!(built.to_string().contains("`drivers` feature"), "{built}");
+    }
 
     /// `--founders` lists the ids of the servers that bootstrap a cluster, so it implies `--bootstrap-expect`.
     #[test]

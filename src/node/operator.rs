@@ -137,6 +137,10 @@ async fn watch(
 ) -> Infallible {
     let config = configuration.now().config.clone();
     let backup = backup.map(|task| Box::pin(task.run(handle.clone(), configuration.clone())));
+    #[cfg(feature = "drivers")]
+    let etcd_auth = tls::etcd_auth::watch(&handle, &config);
+    #[cfg(not(feature = "drivers"))]
+    let etcd_auth = std::future::ready(());
 
     let (never, ..) = tokio::join!(
         removal_watch::watch(handle.clone(), configuration.clone()),
@@ -152,7 +156,7 @@ async fn watch(
         )),
         Box::pin(repair::unmanaged_ports::watch(handle.clone(), &config)),
         turns::task::watch(handle.clone(), config.state_dir.clone()),
-        tls::etcd_auth::watch(&handle, &config),
+        etcd_auth,
         OptionFuture::from(backup),
     );
     never

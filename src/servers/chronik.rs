@@ -39,7 +39,7 @@ use futures_util::future::{BoxFuture, join_all};
 use tokio::{net::TcpStream, sync::watch, time::timeout};
 
 use self::{
-    admin_api::{AdminApi, HEALTH, KAFKA, RAFT, REQUEST_TIMEOUT, STATUS_TIMEOUT},
+    admin_api::{AdminApi, HEALTH, REQUEST_TIMEOUT, STATUS_TIMEOUT},
     member_changes::MemberChanges,
     raft_config_comparison::{ChronikMemberView, ChronikMemberViews, ChronikPeerProbe},
     server_lists::{List, ServerLists, Source},
@@ -55,6 +55,7 @@ use super::{
     kind::Kind,
     running_settings::{NODE_ID, RunningSettings, SettingsFuture},
 };
+use crate::default_endpoints::chronik::{KAFKA, RAFT};
 
 /// Timeout for the TCP connection that checks whether a Chronik server's Raft port is open after its API has failed to
 /// respond. It is short, because the failed request may have used most of the time allowed for the poll or probe.

@@ -41,19 +41,10 @@ use super::{
         ServerPollResult, ServerRequestError, UpMembersFuture,
     },
     health_check_results::{DatabaseUsage, MemberHealth, WriteCheck},
-    kind::{DefaultEndpoint, Kind},
+    kind::Kind,
     running_settings::{RunningSettings, SERVER_NAME, SettingsFuture},
 };
-
-/// The peer port, under the endpoint names that templates accept.
-const PEER: DefaultEndpoint = DefaultEndpoint {
-    names: &["peer", "etcd-peer"],
-    port: 2380,
-};
-const CLIENT: DefaultEndpoint = DefaultEndpoint {
-    names: &["client", "etcd-client"],
-    port: 2379,
-};
+use crate::default_endpoints::etcd::PEER;
 
 /// The membership changes that every supported etcd version allows: at most one learner, one change at a time, and no
 /// new member while a voter is disconnected. Versions 3.5.30 and 3.6.11 relax the last rule, but still refuse a new

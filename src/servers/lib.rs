@@ -6,29 +6,42 @@
 //!
 //! This crate must not know the running agent, its settings or its API. The rules decide which change a driver makes.
 //! All of its items are internal; `chronik_agent::servers` re-exports the released ones.
+#![cfg_attr(
+    not(feature = "drivers"),
+    expect(
+        dead_code,
+        reason = "much of the shared code serves only the built-in drivers"
+    )
+)]
 
 mod admin_credential;
 #[doc(hidden)]
 pub mod capabilities;
+#[cfg(feature = "drivers")]
 mod chronik;
 mod client;
 mod data_ownership;
+mod default_endpoints;
 #[doc(hidden)]
 pub mod descriptor;
 mod driver;
 mod endpoint_role;
 mod error;
+#[cfg(feature = "drivers")]
 mod etcd;
 mod health_check_results;
 mod hooks;
 mod kind;
 #[doc(hidden)]
 pub mod launch;
+#[cfg(feature = "drivers")]
 mod nats;
 #[doc(hidden)]
 pub mod pki;
 mod preflight;
+#[cfg(feature = "drivers")]
 mod rabbitmq;
+#[cfg(feature = "drivers")]
 mod redis;
 mod registry;
 #[doc(hidden)]
@@ -39,16 +52,24 @@ pub mod snapshots;
 mod staging;
 mod status;
 mod subprocess;
+#[cfg(not(feature = "drivers"))]
+mod without_drivers;
+#[cfg(feature = "drivers")]
 mod zookeeper;
 
 #[cfg(feature = "tls")]
 #[doc(hidden)]
-pub use self::{
-    client::tls::connector::check_ca,
-    etcd::{
-        data::unused_data::is_unused as is_unused_etcd, settings::plain_settings::PlainSettings,
-    },
+pub use self::client::tls::connector::check_ca;
+#[cfg(feature = "drivers")]
+#[doc(hidden)]
+pub use self::etcd::security::enable_auth::enable_auth as enable_etcd_auth;
+#[cfg(all(feature = "drivers", feature = "tls"))]
+#[doc(hidden)]
+pub use self::etcd::{
+    data::unused_data::is_unused as is_unused_etcd, settings::plain_settings::PlainSettings,
 };
+#[cfg(not(feature = "drivers"))]
+use self::without_drivers::{chronik, etcd, nats, rabbitmq, redis, zookeeper};
 #[doc(hidden)]
 pub use self::{
     client::{
@@ -63,7 +84,6 @@ pub use self::{
     },
     endpoint_role::{EndpointRole, is_in_server_set, is_server_endpoint, server_addresses},
     error::{Fault, ServerRequestError},
-    etcd::security::enable_auth::enable_auth as enable_etcd_auth,
     health_check_results::{
         DatabaseUsage, LocalServerState, MemberHealth, Replication, ServerHealth, WriteCheck,
     },

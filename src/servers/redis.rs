@@ -36,7 +36,7 @@ use self::{
     client::{Login, RedisClient},
     planned_failover::PlannedRedisFailover,
     replies::{Info, Role, SentinelState, SentinelView, split},
-    roster::{Roster, SENTINEL, SERVER},
+    roster::Roster,
     survey::Survey,
 };
 use super::{
@@ -50,6 +50,7 @@ use super::{
     kind::Kind,
     running_settings::SettingsFuture,
 };
+use crate::default_endpoints::redis::{SENTINEL, SERVER};
 
 /// The membership rules of Redis. There are no learners: the Sentinel of a joining server votes as soon as it starts.
 const CAPABILITIES: admission::ReconfigCapabilities = admission::ReconfigCapabilities {

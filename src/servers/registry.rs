@@ -1,5 +1,5 @@
 //! Lists the supported kinds of server. To add one, write its module with a `descriptor::DESCRIPTOR`, declare the
-//! module in `servers.rs`, and append a line here.
+//! module in `lib.rs`, and append a line here.
 //!
 //! `Kind`, `ServerFlag`, the help texts and the names of the built-in templates are all generated from this list.
 

@@ -20,7 +20,7 @@ use tokio::{
 
 use self::{
     client::ZooKeeperClient,
-    members::{PEER, Server, ZooKeeperMembership},
+    members::{Server, ZooKeeperMembership},
     reconfig::Reconfiguration,
 };
 use super::{
@@ -38,6 +38,7 @@ use super::{
     kind::Kind,
     running_settings::{RunningSettings, SettingsFuture},
 };
+use crate::default_endpoints::zookeeper::PEER;
 
 /// Timeout for reading the configuration.
 const CONF_TIMEOUT: Duration = Duration::from_secs(2);

@@ -5,6 +5,7 @@
 //! handshakes. `servers/etcd/security/auto_tls` has etcd's flags, and `peer_scheme` moves a member to TLS.
 
 pub(crate) mod endpoint;
+#[cfg(feature = "drivers")]
 pub(super) mod etcd_auth;
 pub(super) mod secrets_watch;
 pub(super) mod state;

@@ -13,19 +13,10 @@ use serde_json::Value;
 use super::raft_config_comparison::ChronikMemberView;
 use crate::{
     client::{http::Client, tls::TlsFiles, url::Url},
+    default_endpoints::chronik::RAFT,
     driver::{Fault, PROBE_TIMEOUT, ServerRequestError},
-    kind::DefaultEndpoint,
 };
 
-/// The Raft port, by which members identify each other.
-pub(super) const RAFT: DefaultEndpoint = DefaultEndpoint {
-    names: &["raft"],
-    port: 5001,
-};
-pub(super) const KAFKA: DefaultEndpoint = DefaultEndpoint {
-    names: &["kafka"],
-    port: 9092,
-};
 /// How long a poll waits for each of its three requests. The request for the list continues after that.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_millis(1_200);
 

@@ -3,16 +3,14 @@
 use std::sync::Arc;
 
 use super::{
-    Chronik,
-    admin_api::{AdminApi, KAFKA, RAFT},
-    default_data_dir, merge_user_config,
-    replacement_settings::LEADER_REBALANCE,
-    start_guard::ChronikStartGuard,
+    Chronik, admin_api::AdminApi, default_data_dir, merge_user_config,
+    replacement_settings::LEADER_REBALANCE, start_guard::ChronikStartGuard,
 };
 use crate::{
     client::url::Url,
+    default_endpoints,
     descriptor::{AddressSyntax, Capabilities, Descriptor, Properties},
-    kind::{DefaultEndpoint, ServerKindProperties},
+    kind::ServerKindProperties,
     launch::built_in_template::{BuiltInTemplate, ClusterSettings},
 };
 
@@ -38,14 +36,7 @@ pub(crate) static DESCRIPTOR: Descriptor<Url> = Descriptor {
 
 /// Chronik's default ports. It derives the API port from the node id unless one is set, so `exec` sets it.
 const FACTS: ServerKindProperties = ServerKindProperties {
-    endpoints: &[
-        RAFT,
-        KAFKA,
-        DefaultEndpoint {
-            names: &["wal"],
-            port: 9291,
-        },
-    ],
+    endpoints: default_endpoints::chronik::ALL,
     default_url: Some("http://127.0.0.1:6092"),
     data: None,
     is_named_by_exec: false,

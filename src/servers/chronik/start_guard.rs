@@ -19,7 +19,7 @@ use futures_util::future::{BoxFuture, join_all};
 use tokio::sync::watch;
 
 use super::{
-    admin_api::{AdminApi, Partition, RAFT, STATUS_TIMEOUT, Status},
+    admin_api::{AdminApi, Partition, STATUS_TIMEOUT, Status},
     first_copy::{self, FirstCopy},
     first_start::FirstStart,
     join_wait::JoinWait,
@@ -30,6 +30,7 @@ use super::{
 };
 use crate::{
     capabilities::{ServerStart, StartGuard, StartStep},
+    default_endpoints::chronik::RAFT,
     driver::PROBE_TIMEOUT,
     launch::{
         data_dir::{FIRST_COPY_FILE, find_dir_setting},

@@ -53,6 +53,7 @@ pub(crate) struct Client {
     credential: RequestCredential,
     pub(crate) reads: Reads,
     idle: Pool<Sender>,
+    #[cfg(feature = "drivers")]
     pub(crate) idle_grpc: Pool<h2::client::SendRequest<Bytes>>,
 }
 
@@ -83,6 +84,7 @@ impl Client {
             credential: RequestCredential::Anonymous,
             reads: Reads::default(),
             idle: Pool::new(),
+            #[cfg(feature = "drivers")]
             idle_grpc: Pool::new(),
         }
     }

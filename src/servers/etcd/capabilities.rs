@@ -7,21 +7,24 @@ use chronik_rules::planner::{HashRequest, Hashes};
 use futures_util::future::BoxFuture;
 
 use super::{
-    PEER,
     backup::restore,
-    client::authenticated_client::Session,
-    client::messages::{Empty, STATUS, Status},
+    client::{
+        authenticated_client::Session,
+        messages::{Empty, STATUS, Status},
+    },
     data::stored_members,
-    security::peer_scheme,
-    security::shared_port,
+    security::{peer_scheme, shared_port},
     settings::merge_user_config,
-    status::hashes::EtcdHashes,
-    status::local_member::{METRICS, READ_TIMEOUT},
-    status::status_from_metrics::Metrics,
+    status::{
+        hashes::EtcdHashes,
+        local_member::{METRICS, READ_TIMEOUT},
+        status_from_metrics::Metrics,
+    },
 };
 use crate::{
     capabilities::{ManagedTls, PeerInspection, PeerSchemes, StartingMember},
     client::{http::Client, tls::TlsFiles, url::Url},
+    default_endpoints::etcd::PEER,
     driver::{Identity, ServerDataDirs, ServerMember, ServerRequestError},
 };
 

@@ -3,12 +3,16 @@
 use std::{ffi::OsString, path::Path, sync::Arc};
 
 use super::{
-    CLIENT, Etcd, PEER, backup::restore, backup::snapshots::EtcdSnapshots,
-    capabilities::EtcdAccess, maintenance::defrag::EtcdDefrag, settings::merge_user_config,
+    Etcd,
+    backup::{restore, snapshots::EtcdSnapshots},
+    capabilities::EtcdAccess,
+    maintenance::defrag::EtcdDefrag,
+    settings::merge_user_config,
 };
 use crate::{
     admin_credential,
     client::{http::Client, url::Url},
+    default_endpoints,
     descriptor::{
         AddressSyntax, Capabilities, Demo, DemoAddresses, Descriptor, Detach, Properties,
         RecoveryProperties,
@@ -64,7 +68,7 @@ pub(crate) static DESCRIPTOR: Descriptor<Url> = Descriptor {
 
 /// etcd's default ports and data layout.
 const FACTS: ServerKindProperties = ServerKindProperties {
-    endpoints: &[PEER, CLIENT],
+    endpoints: default_endpoints::etcd::ALL,
     default_url: Some("http://127.0.0.1:2379"),
     data: Some(LogDirSettings {
         log_dir: "wal_dir",

@@ -119,6 +119,7 @@ pub fn read_previous(path: &Path) -> String {
 }
 
 /// Returns the files that match a glob pattern, in alphabetical order.
+#[cfg(feature = "drivers")]
 pub(crate) fn glob_files(pattern: &str) -> Vec<PathBuf> {
     let Ok(paths) = glob::glob(pattern) else {
         return Vec::new();

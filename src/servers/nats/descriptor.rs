@@ -3,8 +3,9 @@
 use super::{Nats, merge_user_config};
 use crate::{
     client::url::{Schemes, Url},
+    default_endpoints,
     descriptor::{AddressSyntax, Capabilities, Descriptor, Properties},
-    kind::{DefaultEndpoint, ServerKindProperties},
+    kind::ServerKindProperties,
     launch::built_in_template::{BuiltInTemplate, ClusterSettings},
 };
 
@@ -20,16 +21,7 @@ pub(crate) static DESCRIPTOR: Descriptor<Url> = Descriptor {
 
 /// NATS's static properties. Members are identified by their client port; the second port carries cluster routes.
 const FACTS: ServerKindProperties = ServerKindProperties {
-    endpoints: &[
-        DefaultEndpoint {
-            names: &["nats"],
-            port: 4222,
-        },
-        DefaultEndpoint {
-            names: &["nats-route"],
-            port: 6222,
-        },
-    ],
+    endpoints: default_endpoints::nats::ALL,
     default_url: Some("nats://127.0.0.1:4222"),
     data: None,
     is_named_by_exec: true,

@@ -3,8 +3,9 @@
 use super::{RabbitMq, merge_user_config};
 use crate::{
     client::url::{Schemes, Url},
+    default_endpoints,
     descriptor::{AddressSyntax, Capabilities, Descriptor, Properties},
-    kind::{DefaultEndpoint, ServerKindProperties},
+    kind::ServerKindProperties,
     launch::built_in_template::{BuiltInTemplate, ClusterSettings},
 };
 
@@ -20,16 +21,7 @@ pub(crate) static DESCRIPTOR: Descriptor<Url> = Descriptor {
 
 /// RabbitMQ's static properties. The endpoints are the inter-node port and the client port.
 const FACTS: ServerKindProperties = ServerKindProperties {
-    endpoints: &[
-        DefaultEndpoint {
-            names: &["rabbitmq"],
-            port: 25672,
-        },
-        DefaultEndpoint {
-            names: &["amqp"],
-            port: 5672,
-        },
-    ],
+    endpoints: default_endpoints::rabbitmq::ALL,
     default_url: Some("127.0.0.1:25672"),
     data: None,
     is_named_by_exec: false,

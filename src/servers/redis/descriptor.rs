@@ -1,13 +1,9 @@
 //! Registers Redis: its `--server` address, default ports, driver and templates.
 
-use super::{
-    Redis,
-    client::Login,
-    merge_user_config,
-    roster::{SENTINEL, SERVER},
-};
+use super::{Redis, client::Login, merge_user_config};
 use crate::{
     client::url::{Schemes, Url},
+    default_endpoints,
     descriptor::{AddressSyntax, Capabilities, Descriptor, Properties},
     kind::{Recovery, ServerKindProperties},
     launch::built_in_template::{BuiltInTemplate, ClusterSettings},
@@ -26,7 +22,7 @@ pub(crate) static DESCRIPTOR: Descriptor<Url> = Descriptor {
 
 /// The ports of the server and of its Sentinel.
 const FACTS: ServerKindProperties = ServerKindProperties {
-    endpoints: &[SERVER, SENTINEL],
+    endpoints: default_endpoints::redis::ALL,
     default_url: Some("redis://127.0.0.1:6379"),
     data: None,
     is_named_by_exec: false,

@@ -10,8 +10,9 @@ use std::{
 use chronik_core::node::Endpoints;
 use futures_util::future::join_all;
 
-use super::{client::RedisClient, merge_user_config::MERGED_MARKER, replies::Info, roster::SERVER};
+use super::{client::RedisClient, merge_user_config::MERGED_MARKER, replies::Info};
 use crate::{
+    default_endpoints::redis::SERVER,
     driver::Fault,
     launch::config_file::{glob_files, read_previous},
 };

@@ -12,16 +12,7 @@ use chronik_core::{
 };
 
 use super::replies::{Info, Instance, Replica, SentinelView, split};
-use crate::kind::DefaultEndpoint;
-
-pub(super) const SERVER: DefaultEndpoint = DefaultEndpoint {
-    names: &["redis"],
-    port: 6379,
-};
-pub(super) const SENTINEL: DefaultEndpoint = DefaultEndpoint {
-    names: &["redis-sentinel"],
-    port: 26379,
-};
+use crate::default_endpoints::redis::{SENTINEL, SERVER};
 
 /// What the agents know about the servers, each of which is identified by its address.
 #[derive(Debug, Clone, Default)]

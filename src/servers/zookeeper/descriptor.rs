@@ -1,13 +1,9 @@
 //! Registers ZooKeeper: its `--server` address, default ports, driver and template.
 
-use super::{
-    ZooKeeper,
-    client::SCHEMES,
-    members::{CLIENT, ELECTION, PEER},
-    merge_user_config,
-};
+use super::{ZooKeeper, client::SCHEMES, merge_user_config};
 use crate::{
     client::url::Url,
+    default_endpoints,
     descriptor::{AddressSyntax, Capabilities, Descriptor, Properties},
     kind::{LogDirSettings, Recovery, ServerKindProperties},
     launch::built_in_template::{BuiltInTemplate, ClusterSettings},
@@ -26,7 +22,7 @@ pub(crate) static DESCRIPTOR: Descriptor<Url> = Descriptor {
 
 /// ZooKeeper's default ports and data layout.
 const FACTS: ServerKindProperties = ServerKindProperties {
-    endpoints: &[PEER, ELECTION, CLIENT],
+    endpoints: default_endpoints::zookeeper::ALL,
     default_url: Some("127.0.0.1:2181"),
     // The first snapshot is written to the data directory, even if the log is elsewhere.
     data: Some(LogDirSettings {

@@ -7,25 +7,13 @@ use chronik_core::node::Endpoints;
 use chronik_providers::{Address, Host};
 
 use crate::{
-    client::url::authority, driver::ServerMember, kind::DefaultEndpoint,
+    client::url::authority,
+    default_endpoints::zookeeper::{CLIENT, ELECTION},
+    driver::ServerMember,
+    kind::DefaultEndpoint,
     running_settings::check_port,
 };
 
-/// The quorum port, whose address identifies a member.
-pub(super) const PEER: DefaultEndpoint = DefaultEndpoint {
-    names: &["peer", "zk-peer"],
-    port: 2888,
-};
-/// The port on which the members elect their leader.
-pub(super) const ELECTION: DefaultEndpoint = DefaultEndpoint {
-    names: &["election", "zk-election"],
-    port: 3888,
-};
-/// The port for clients.
-pub(super) const CLIENT: DefaultEndpoint = DefaultEndpoint {
-    names: &["client", "zk-client"],
-    port: 2181,
-};
 const OBSERVER: &str = "observer";
 const PARTICIPANT: &str = "participant";
 /// The quorum group of a [staged promotion](ZooKeeperMembership::staged_promotion). Its unusual id distinguishes it from

@@ -15,9 +15,10 @@ use chronik_core::node::Endpoints;
 use chronik_os::{atomic_file::sync_dir, mounts::free_bytes};
 
 use crate::{
+    default_endpoints::etcd::PEER,
     driver::{Identity, ServerDataDirs},
     etcd::{
-        PEER, WAL_BYTES,
+        WAL_BYTES,
         backup::{
             agent_user,
             installation::Installation,

@@ -4,8 +4,9 @@ use chronik_core::node::Endpoints;
 use serde::Deserialize;
 
 use crate::{
+    default_endpoints::etcd::PEER,
     driver::ServerDataDirs,
-    etcd::{PEER, backup::restore_tools::DATABASE, data::database},
+    etcd::{backup::restore_tools::DATABASE, data::database},
 };
 
 #[derive(Deserialize)]

@@ -12,10 +12,10 @@ use futures_util::future::{join_all, select_ok};
 use crate::{
     capabilities::{PeerSchemes, StartingMember},
     client::{http::Client, tls::TlsFiles, url::Url},
+    default_endpoints::etcd::{CLIENT, PEER},
     driver::{CHANGE_TIMEOUT, ServerMember, ServerRequestError},
     error::Fault,
     etcd::{
-        CLIENT, PEER,
         client::{
             authenticated_client::Session,
             messages::{Empty, EtcdMemberListResponse, LIST, Member, MemberRequest, UPDATE},
