@@ -1,8 +1,11 @@
 //! Provides test fixtures for numbered servers: server 0 is named `a`, server 1 `b`, and so on.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Instant};
+
+use rand::{SeedableRng, rngs::StdRng};
 
 use super::{
+    Bootstrap,
     cluster::{
         founder_expectation::FounderExpectation,
         initial_config::{Founder, InitialConfig},
@@ -19,6 +22,7 @@ use super::{
         authoritative_reports::ReportAuthority,
         state::{DirectiveScope, ReplicatedState},
     },
+    storage::record::BootstrapRecord,
 };
 use crate::{
     node::{ClusterName, NodeId, Role},
@@ -137,6 +141,32 @@ pub(super) fn config(server: usize) -> Config {
         words: DirectiveScope::Everywhere,
         timing: BallotTiming::LAN,
     }
+}
+
+/// Returns an initial configuration of the first three test servers, proposed by server 0.
+pub(super) fn sample_config() -> InitialConfig {
+    let ballot = Ballot {
+        round: 1,
+        node: id(0),
+    };
+    InitialConfig::new(&name(), ballot, (0..3).map(founder).collect(), None)
+}
+
+/// Starts a test server's agent with this replicated state. Returns the agent and the time of its start.
+pub(super) fn start_agent(server: usize, state: ReplicatedState) -> (Bootstrap, Instant) {
+    let record = BootstrapRecord {
+        cluster_name: Some(name()),
+        knowledge: state,
+        ..BootstrapRecord::blank(key(server))
+    };
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the result does not depend on the time"
+    )]
+    let now = Instant::now();
+
+    let agent = Bootstrap::new(config(server), record, now, StdRng::seed_from_u64(7));
+    (agent, now)
 }
 
 /// Returns the first `servers` test servers as a set of Paxos participants.

@@ -6,15 +6,10 @@
 
 use std::time::Instant;
 
-use rand::{SeedableRng, rngs::StdRng};
-
 use crate::bootstrap::{
     Bootstrap, EstablishedReport, VoterRef,
-    cluster::initial_config::InitialConfig,
-    fixture::{active_clusters_of, certify, config, founder, id, key, name},
-    paxos::ballot::Ballot,
+    fixture::{active_clusters_of, certify, id, sample_config, start_agent},
     replicated::state::ReplicatedState,
-    storage::record::BootstrapRecord,
 };
 
 const SERVERS: usize = 3;
@@ -88,7 +83,7 @@ impl World {
             leader: 0,
         };
         let state = ReplicatedState {
-            foundings: [(initial_config().id(), certify(&initial_config()))].into(),
+            foundings: [(sample_config().id(), certify(&sample_config()))].into(),
             ..ReplicatedState::default()
         };
 
@@ -175,17 +170,7 @@ impl World {
     }
 
     fn drive(&mut self, server: usize, input: impl FnOnce(&mut Bootstrap, Instant)) {
-        let record = BootstrapRecord {
-            cluster_name: Some(name()),
-            knowledge: self.state.clone(),
-            ..BootstrapRecord::blank(key(server))
-        };
-        #[expect(
-            clippy::disallowed_methods,
-            reason = "the result does not depend on the time"
-        )]
-        let now = Instant::now();
-        let mut agent = Bootstrap::new(config(server), record, now, StdRng::seed_from_u64(7));
+        let (mut agent, now) = start_agent(server, self.state.clone());
 
         input(&mut agent, now);
         self.state = agent.paxos.replicated_state().clone();
@@ -193,7 +178,7 @@ impl World {
 
     fn agents_have(&self, voters: &[usize]) -> bool {
         let cluster = active_clusters_of(&self.state)
-            .cluster(initial_config().id(), &|_| true)
+            .cluster(sample_config().id(), &|_| true)
             .unwrap();
 
         cluster.voters.len() == voters.len()
@@ -201,18 +186,10 @@ impl World {
     }
 }
 
-fn initial_config() -> InitialConfig {
-    let ballot = Ballot {
-        round: 1,
-        node: id(0),
-    };
-    InitialConfig::new(&name(), ballot, (0..SERVERS).map(founder).collect(), None)
-}
-
 fn voter_list(voters: &[usize]) -> EstablishedReport {
     let voters = voters.iter().map(|server| VoterRef::Id(id(*server)).into());
     EstablishedReport {
-        cluster_id: initial_config().id(),
+        cluster_id: sample_config().id(),
         config_index: None,
         voters: voters.collect(),
         highest_number: None,

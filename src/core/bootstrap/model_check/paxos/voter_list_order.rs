@@ -10,19 +10,14 @@
     reason = "hash order is irrelevant: states are visited in queue order"
 )]
 
-use std::{collections::HashMap, time::Instant};
-
-use rand::{SeedableRng, rngs::StdRng};
+use std::collections::HashMap;
 
 use super::Interner;
 use crate::{
     bootstrap::{
-        Bootstrap, EstablishedReport, VoterRef,
-        cluster::initial_config::InitialConfig,
-        fixture::{active_clusters_of, certify, config, founder, id, key, name, signed},
-        paxos::ballot::Ballot,
+        EstablishedReport, VoterRef,
+        fixture::{active_clusters_of, certify, id, name, sample_config, signed, start_agent},
         replicated::state::{DirectiveScope, ReplicatedState},
-        storage::record::BootstrapRecord,
     },
     state_search::StateSearch,
 };
@@ -40,18 +35,6 @@ struct World {
     settled: Option<(usize, u64)>,
 }
 
-fn sample_config() -> InitialConfig {
-    InitialConfig::new(
-        &name(),
-        Ballot {
-            round: 1,
-            node: id(0),
-        },
-        (0..3).map(founder).collect(),
-        None,
-    )
-}
-
 fn report(
     known: &ReplicatedState,
     server: usize,
@@ -67,17 +50,7 @@ fn report(
             .for_each(|group| group.voters.clear());
         *own = signed(server, cleared);
     }
-    let record = BootstrapRecord {
-        cluster_name: Some(name()),
-        knowledge: state,
-        ..BootstrapRecord::blank(key(server))
-    };
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "the result does not depend on the time"
-    )]
-    let now = Instant::now();
-    let mut machine = Bootstrap::new(config(server), record, now, StdRng::seed_from_u64(7));
+    let (mut machine, now) = start_agent(server, state);
     let voters: &[u16] = if is_new { &[1, 2] } else { &[1, 2, 3] };
     let report = EstablishedReport {
         cluster_id: sample_config().id(),
