@@ -6,8 +6,7 @@
 //! repetition, and the outdated list would stay in use.
 
 use super::{
-    decision::inputs::DecisionInputs,
-    replicated::signed_server_report::{GroupReport, ListIndex},
+    decision::inputs::DecisionInputs, replicated::signed_server_report::GroupReport,
     storage::record::BootstrapRecord,
 };
 use crate::node::NodeId;
@@ -39,10 +38,7 @@ pub(super) fn correction(
     }
 
     if leader == me {
-        list.index = ListIndex {
-            is_given: false,
-            value: authority.next_agent_assigned_index(list.cluster_id),
-        };
+        list.index = authority.next_agent_assigned_index(list.cluster_id);
         return Some(list);
     }
 

@@ -292,10 +292,7 @@ impl Bootstrap {
         }
 
         let authority = self.paxos.record().authority();
-        ListIndex {
-            is_given: false,
-            value: authority.next_agent_assigned_index(group.cluster_id),
-        }
+        authority.next_agent_assigned_index(group.cluster_id)
     }
 
     /// Handles a message that says whether the local server has been added to the cluster. It is accepted only from the

@@ -258,7 +258,7 @@ impl<'a> ActiveClusters<'a> {
         node: NodeId,
         is_alive: IsAlive<'_>,
     ) -> Option<VoterListGeneration> {
-        let group = self.select_voter_list(id, is_alive)?.list?.group;
+        let group = self.voter_list_in_use(id, is_alive)?;
         let ids = self.authority.former_ids();
         let is_listed = group.voter_ids().any(|voter| ids.successor(voter) == node);
         is_listed.then_some(group.generation)

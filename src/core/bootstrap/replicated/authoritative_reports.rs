@@ -5,7 +5,9 @@ use std::{borrow::Cow, collections::BTreeSet};
 
 use super::{
     checkpoint::Checkpoint,
-    signed_server_report::{GroupReport, Report, ReportRef, ServerDataClaim, VoterListGeneration},
+    signed_server_report::{
+        GroupReport, ListIndex, Report, ReportRef, ServerDataClaim, VoterListGeneration,
+    },
     state::{DirectiveScope, ReplicatedState},
 };
 use crate::{
@@ -440,11 +442,16 @@ impl<'a> ReportAuthority<'a> {
 
     /// Returns a version number for a new voter list, for servers that do not version their membership themselves. It
     /// is one above the highest version that any agent has assigned.
-    pub(crate) fn next_agent_assigned_index(self, id: ClusterId) -> u64 {
+    pub(crate) fn next_agent_assigned_index(self, id: ClusterId) -> ListIndex {
         let own = self
             .cluster_reports(id)
             .filter(|group| !group.index.is_given);
-        own.map(|group| group.index.value).max().unwrap_or(0) + 1
+        let highest = own.map(|group| group.index.value).max().unwrap_or(0);
+
+        ListIndex {
+            is_given: false,
+            value: highest + 1,
+        }
     }
 
     /// Returns true if this node is trusted to publish the cluster's voter list, for example because it is an initial

@@ -967,6 +967,7 @@ fn next_index_follows_agent_assigned_indexes_of_same_cluster() {
         host.disk
             .authority()
             .next_agent_assigned_index(cluster.id())
+            .value
     };
 
     let server_indexed_list = voter_list(cluster.id(), Index(90), [LOCAL, PEER_B, PEER_C]);
