@@ -6,46 +6,65 @@
 //! repetition, and the outdated list would stay in use.
 
 use super::{
-    decision::inputs::DecisionInputs, replicated::signed_server_report::GroupReport,
-    storage::record::BootstrapRecord,
+    cluster::initial_config::ClusterId, decision::inputs::DecisionInputs,
+    replicated::signed_server_report::GroupReport, storage::record::BootstrapRecord,
 };
 use crate::node::NodeId;
 
-/// Returns the list to publish, or `None` if this agent has nothing to add. `list` is the local server's, and has
-/// differed from the agents' for several polls. `leader` is the agent of that server's leader.
-pub(super) fn correction(
-    mut list: GroupReport,
+/// Returns the agents' voter list if this agent is one that may correct it. `leader` is the agent of the local server's
+/// leader.
+pub(super) fn correctable_list<'a>(
+    cluster_id: ClusterId,
     leader: NodeId,
-    record: &BootstrapRecord,
+    record: &'a BootstrapRecord,
     inputs: &DecisionInputs,
-) -> Option<GroupReport> {
-    // A server's own version orders its lists. A server that is about to recover still lists the lost voters.
-    if list.index.is_given || inputs.recovery().is_some() {
+) -> Option<&'a GroupReport> {
+    // A server that is about to recover still lists the lost voters.
+    if inputs.recovery().is_some() {
         return None;
     }
 
     let me = record.node_id();
     let active = record.active_clusters();
-    let in_use = active.voter_list_in_use(list.cluster_id, &|id| inputs.is_alive(id))?;
+    let in_use = active.voter_list_in_use(cluster_id, &|id| inputs.is_alive(id))?;
 
     // A removed server may still take itself for the leader, or for a follower.
     let is_voter = in_use.has_voter(me) && !record.knowledge.is_gone(me);
     let can_be_outranked = !in_use.index.is_given;
-    let authority = record.authority();
-    let differs = !authority.former_ids().same_voters(&list, in_use);
-    if !is_voter || !can_be_outranked || !differs {
+    // A follower may lag, so it reports only if the leader's agent cannot.
+    let defers_to_leader = leader != me && in_use.has_voter(leader);
+    if !is_voter || !can_be_outranked || defers_to_leader {
+        return None;
+    }
+    Some(in_use)
+}
+
+/// Returns the list to publish, or `None` if this agent has nothing to add. `list` is the local server's, and has
+/// differed for several polls from `in_use`, the result of [`correctable_list`].
+pub(super) fn correction(
+    mut list: GroupReport,
+    in_use: &GroupReport,
+    leader: NodeId,
+    record: &BootstrapRecord,
+) -> Option<GroupReport> {
+    // A server's own version orders its lists.
+    if list.index.is_given {
         return None;
     }
 
-    if leader == me {
+    let authority = record.authority();
+    if authority.former_ids().same_voters(&list, in_use) {
+        return None;
+    }
+
+    if leader == record.node_id() {
         list.index = authority.next_agent_assigned_index(list.cluster_id);
         return Some(list);
     }
 
-    // A follower may lag, so it reports only if the leader's agent cannot, and a list that it repeats keeps its index.
-    let can_leader_correct = in_use.has_voter(leader);
+    // A follower may lag, so a list that it repeats keeps its index.
     let is_published = record.own_group() == Some(&list);
-    if can_leader_correct || is_published {
+    if is_published {
         return None;
     }
     Some(list)

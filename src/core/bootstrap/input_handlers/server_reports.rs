@@ -177,10 +177,16 @@ impl Bootstrap {
     #[doc(hidden)]
     pub fn correct_voter_list(&mut self, report: &EstablishedReport, leader: NodeId, now: Instant) {
         let record = self.paxos.record();
+        let Some(in_use) =
+            list_correction::correctable_list(report.cluster_id, leader, record, &self.inputs)
+        else {
+            return;
+        };
+
         let Ok(list) = self.build_group_report(report, record) else {
             return;
         };
-        let Some(list) = list_correction::correction(list, leader, record, &self.inputs) else {
+        let Some(list) = list_correction::correction(list, in_use, leader, record) else {
             return;
         };
 
