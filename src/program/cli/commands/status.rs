@@ -240,8 +240,6 @@ fn print(status: &ClusterStatus, hosts: Option<&Hosts>, output: &mut Output<'_>)
 }
 
 fn print_voters(status: &ClusterStatus, output: &mut Output<'_>) -> io::Result<()> {
-    const SERVER_COLUMN: usize = 1;
-
     if status.voters.is_empty() {
         return Ok(());
     }
@@ -250,9 +248,7 @@ fn print_voters(status: &ClusterStatus, output: &mut Output<'_>) -> io::Result<(
     let mut rows = vec![heading.to_vec()];
     rows.extend(status.voters.iter().map(voter));
     if status.view.agents_only {
-        for row in &mut rows {
-            row.remove(SERVER_COLUMN);
-        }
+        table::remove_column(&mut rows, "SERVER");
     }
 
     writeln!(output.out)?;
