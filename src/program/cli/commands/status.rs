@@ -227,7 +227,7 @@ fn print(status: &ClusterStatus, hosts: Option<&Hosts>, output: &mut Output<'_>)
     }
 
     writeln!(output.out)?;
-    table::show_pairs(output, &overview_rows(status))?;
+    table::show_pairs(output, overview_rows(status))?;
 
     print_voters(status, output)?;
 
@@ -255,7 +255,7 @@ fn print_voters(status: &ClusterStatus, output: &mut Output<'_>) -> io::Result<(
     table::show_sorted(output, rows, 0)
 }
 
-fn overview_rows(status: &ClusterStatus) -> Vec<Vec<String>> {
+fn overview_rows(status: &ClusterStatus) -> Vec<(&'static str, String)> {
     let cluster = format!("{}, as seen by {}", status.cluster, status.node);
     let agents = format!(
         "{} of {} alive",
@@ -269,9 +269,9 @@ fn overview_rows(status: &ClusterStatus) -> Vec<Vec<String>> {
     };
 
     let mut rows = vec![
-        vec!["Cluster".to_owned(), cluster],
-        vec!["Agents".to_owned(), agents],
-        vec!["Discovery".to_owned(), discovery],
+        ("Cluster", cluster),
+        ("Agents", agents),
+        ("Discovery", discovery),
     ];
     let voters = match status.view.voter_source {
         Some(VoterSource::Agents) if status.view.agents_only => {
@@ -284,10 +284,10 @@ fn overview_rows(status: &ClusterStatus) -> Vec<Vec<String>> {
         Some(VoterSource::None | VoterSource::Expected) | None => None,
     };
     if let Some(voters) = voters {
-        rows.push(vec!["Voters".to_owned(), voters.to_owned()]);
+        rows.push(("Voters", voters.to_owned()));
     }
     if let Some(backups) = &status.backup {
-        rows.push(vec!["Backup".to_owned(), backup(backups)]);
+        rows.push(("Backup", backup(backups)));
     }
     rows
 }

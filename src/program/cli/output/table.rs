@@ -45,9 +45,17 @@ pub(crate) fn show_sorted(
 }
 
 /// Writes rows of a label and a value.
-pub(crate) fn show_pairs(output: &mut Output<'_>, rows: &[Vec<String>]) -> io::Result<()> {
+pub(crate) fn show_pairs(
+    output: &mut Output<'_>,
+    pairs: Vec<(impl Into<String>, String)>,
+) -> io::Result<()> {
+    let rows: Vec<_> = pairs
+        .into_iter()
+        .map(|(label, value)| vec![label.into(), value])
+        .collect();
+
     let width = if output.terminal { Some(width()) } else { None };
-    writeln!(output.out, "{}", format_aligned(rows, width))
+    writeln!(output.out, "{}", format_aligned(&rows, width))
 }
 
 /// Joins the items of a cell, or returns a dash if there are none. On a terminal, the cell can wrap between them.
@@ -182,12 +190,12 @@ fn format_aligned(rows: &[Vec<String>], width: Option<u16>) -> String {
 pub(crate) fn show_fields(output: &mut Output<'_>, value: &Value) -> io::Result<()> {
     let mut rows = Vec::new();
     flatten_fields("", value, &mut rows);
-    show_pairs(output, &rows)
+    show_pairs(output, rows)
 }
 
 /// Adds a row of path and value for each leaf of `value`. The items of an array of objects are numbered from 1;
 /// those of any other array share its path.
-fn flatten_fields(path: &str, value: &Value, rows: &mut Vec<Vec<String>>) {
+fn flatten_fields(path: &str, value: &Value, rows: &mut Vec<(String, String)>) {
     match value {
         Value::Object(object) if !object.is_empty() => {
             for (key, value) in object {
@@ -206,7 +214,7 @@ fn flatten_fields(path: &str, value: &Value, rows: &mut Vec<Vec<String>>) {
         }
         Value::Array(items) if items.len() > 1 => {
             for item in items {
-                rows.push(vec![path.to_owned(), format_value(item)]);
+                rows.push((path.to_owned(), format_value(item)));
             }
         }
         Value::Object(_)
@@ -215,7 +223,7 @@ fn flatten_fields(path: &str, value: &Value, rows: &mut Vec<Vec<String>>) {
         | Value::Bool(_)
         | Value::Number(_)
         | Value::String(_) => {
-            rows.push(vec![path.to_owned(), format_value(value)]);
+            rows.push((path.to_owned(), format_value(value)));
         }
     }
 }

@@ -22,7 +22,7 @@ pub(super) fn print(discovery: &Discovery, output: &mut Output<'_>) -> io::Resul
         if position > 0 {
             writeln!(output.out)?;
         }
-        table::show_pairs(output, &overview_rows(provider))?;
+        table::show_pairs(output, overview_rows(provider))?;
 
         if !provider.instances.is_empty() {
             writeln!(output.out)?;
@@ -32,7 +32,7 @@ pub(super) fn print(discovery: &Discovery, output: &mut Output<'_>) -> io::Resul
     Ok(())
 }
 
-fn overview_rows(provider: &Provider) -> Vec<Vec<String>> {
+fn overview_rows(provider: &Provider) -> Vec<(&'static str, String)> {
     let mut rows = vec![
         ("Provider", provider.spec.clone()),
         ("State", state(provider)),
@@ -52,9 +52,7 @@ fn overview_rows(provider: &Provider) -> Vec<Vec<String>> {
         rows.push(("Seeds", addrs.join(", ")));
     }
 
-    rows.into_iter()
-        .map(|(label, value)| vec![label.to_owned(), value])
-        .collect()
+    rows
 }
 
 fn state(provider: &Provider) -> String {

@@ -44,7 +44,7 @@ pub(super) fn print(
         )?;
     }
 
-    table::show_pairs(output, &overview_rows(quorum, details))?;
+    table::show_pairs(output, overview_rows(quorum, details))?;
 
     if !details.voter_list.is_empty() {
         let heading = ["VOTER", "COUNTS", "STATUS", "MISSING FOR"].map(str::to_owned);
@@ -72,7 +72,7 @@ fn running_without_agent<'a>(quorum: &Quorum, hosts: Option<&'a Hosts>) -> Vec<&
         .collect()
 }
 
-fn overview_rows(quorum: &Quorum, details: &Details) -> Vec<Vec<String>> {
+fn overview_rows(quorum: &Quorum, details: &Details) -> Vec<(&'static str, String)> {
     let alive = format!(
         "{} of {}; a quorum needs {}",
         quorum.voters_alive, quorum.voters, quorum.required
@@ -109,9 +109,7 @@ fn overview_rows(quorum: &Quorum, details: &Details) -> Vec<Vec<String>> {
         rows.push(("Reason", reason.clone()));
     }
 
-    rows.into_iter()
-        .map(|(label, value)| vec![label.to_owned(), value])
-        .collect()
+    rows
 }
 
 fn voter_row(voter: &Voter, host: Option<&Host>, quorum: &Quorum) -> Vec<String> {

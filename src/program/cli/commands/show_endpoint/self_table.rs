@@ -49,11 +49,7 @@ pub(super) fn print(
     rows.extend(me.driver.iter().flat_map(driver_rows));
     rows.extend(me.server.iter().flat_map(server_rows));
 
-    let rows: Vec<_> = rows
-        .into_iter()
-        .map(|(label, value)| vec![label.to_owned(), value])
-        .collect();
-    table::show_pairs(output, &rows)
+    table::show_pairs(output, rows)
 }
 
 fn state(me: &LocalAgentInfo) -> &'static str {
