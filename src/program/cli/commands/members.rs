@@ -353,14 +353,6 @@ fn row(versioned: &VersionedMember, is_terminal: bool) -> [String; 10] {
     let VersionedMember {
         member, version, ..
     } = versioned;
-    let endpoints = member
-        .endpoints
-        .iter()
-        .map(|(name, addr)| format!("{name}={addr}"));
-    let tags = member
-        .tags
-        .iter()
-        .map(|(key, value)| format!("{key}={value}"));
 
     [
         member.name.to_string(),
@@ -368,8 +360,8 @@ fn row(versioned: &VersionedMember, is_terminal: bool) -> [String; 10] {
         member.status.to_string(),
         member.role.to_string(),
         format!("{:.0}", member.since.0),
-        table::join(endpoints, is_terminal),
-        table::join(tags, is_terminal),
+        table::join_pairs(&member.endpoints, is_terminal),
+        table::join_pairs(&member.tags, is_terminal),
         member.id.to_string(),
         version.clone().unwrap_or_else(|| "-".to_owned()),
         table::join(service_remarks(versioned).into_iter(), is_terminal),

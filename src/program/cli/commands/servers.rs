@@ -186,21 +186,13 @@ fn row(server: &UsableServer, hosts: Option<&Hosts>, is_terminal: bool) -> [Stri
         Some(host) => host.role.word(),
         None => "voter",
     };
-    let endpoints = server
-        .endpoints
-        .iter()
-        .map(|(name, addr)| format!("{name}={addr}"));
-    let tags = server
-        .tags
-        .iter()
-        .map(|(key, value)| format!("{key}={value}"));
 
     let cells = [
         server.name.to_string(),
         server.ip.to_string(),
         role.to_owned(),
-        table::join(endpoints, is_terminal),
-        table::join(tags, is_terminal),
+        table::join_pairs(server.endpoints.iter(), is_terminal),
+        table::join_pairs(server.tags.iter(), is_terminal),
         server.id.to_string(),
     ];
     cells.map(|cell| shown(&cell).into_owned())

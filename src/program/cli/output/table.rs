@@ -1,7 +1,10 @@
 //! Formats responses as aligned tables, or as one line per JSON field. On a terminal, cells wrap between words to fit
 //! its width, so that a name or an address can be copied.
 
-use std::io::{self, Write};
+use std::{
+    fmt::Display,
+    io::{self, Write},
+};
 
 use chronik_core::escape::shown;
 use chronik_node::api::Time;
@@ -65,6 +68,17 @@ pub(crate) fn join(items: impl Iterator<Item = String>, is_terminal: bool) -> St
         return "-".to_owned();
     }
     items.join(if is_terminal { ", " } else { "," })
+}
+
+/// Like [`join`], for items of the form `name=value`.
+pub(crate) fn join_pairs(
+    pairs: impl IntoIterator<Item = (impl Display, impl Display)>,
+    is_terminal: bool,
+) -> String {
+    let items = pairs
+        .into_iter()
+        .map(|(name, value)| format!("{name}={value}"));
+    join(items, is_terminal)
 }
 
 /// Returns the terminal's width in columns.

@@ -24,15 +24,10 @@ pub(super) fn print(
         Some(host) => host.role.word().to_owned(),
         None => me.role.to_string(),
     };
-    let endpoints = me
-        .endpoints
-        .iter()
-        .map(|(name, addr)| format!("{name}={addr}"));
     let tags = me
         .tags
         .iter()
-        .filter(|(key, _)| !ReservedTag::is_internal(key))
-        .map(|(key, value)| format!("{key}={value}"));
+        .filter(|(key, _)| !ReservedTag::is_internal(key));
 
     let mut rows = vec![("Name", me.name.to_string()), ("Id", me.id.to_string())];
     rows.extend(response.former_id.map(|id| ("Former id", id.to_string())));
@@ -43,8 +38,11 @@ pub(super) fn print(
         ("Started", ago(me.started)),
         ("Address", format!("{} ({})", me.addr, me.addr_because)),
         ("Bound to", me.bound.to_string()),
-        ("Endpoints", table::join(endpoints, output.terminal)),
-        ("Tags", table::join(tags, output.terminal)),
+        (
+            "Endpoints",
+            table::join_pairs(&me.endpoints, output.terminal),
+        ),
+        ("Tags", table::join_pairs(tags, output.terminal)),
     ]);
     rows.extend(me.driver.iter().flat_map(driver_rows));
     rows.extend(me.server.iter().flat_map(server_rows));
