@@ -8,7 +8,7 @@ use std::{
 use chronik_core::{
     escape::shown,
     membership::{MemberStatus, Reach, ReservedTag},
-    node::Role,
+    node::{EndpointName, Role},
     string_enum::StringEnum,
     view::check_results::CheckState,
 };
@@ -310,15 +310,13 @@ fn announced_summary(versioned: &VersionedMember) -> String {
 
     if versioned.draining {
         words.push(Remark::Draining.to_string());
-    }
-    for (endpoint, state) in &versioned.checks {
-        if *state != CheckState::Failing || versioned.draining {
-            continue;
+    } else {
+        for endpoint in failing_endpoints(versioned) {
+            words.push(match versioned.check_failures.get(endpoint) {
+                Some(failure) => format!("{endpoint} failing ({failure})"),
+                None => format!("{endpoint} failing"),
+            });
         }
-        words.push(match versioned.check_failures.get(endpoint) {
-            Some(failure) => format!("{endpoint} failing ({failure})"),
-            None => format!("{endpoint} failing"),
-        });
     }
 
     if member.server == Some(ServerState::Silent) {
@@ -338,14 +336,20 @@ fn service_remarks(versioned: &VersionedMember) -> Vec<String> {
         return Vec::new();
     }
     if versioned.draining {
-        return vec!["draining".to_owned()];
+        return vec![Remark::Draining.to_string()];
     }
 
-    let checks = versioned.checks.iter();
-    let failing = checks.filter(|(_, state)| **state == CheckState::Failing);
-    failing
-        .map(|(endpoint, _)| format!("{endpoint} failing"))
+    failing_endpoints(versioned)
+        .map(|endpoint| Remark::CheckFails(endpoint.clone(), None).to_string())
         .collect()
+}
+
+fn failing_endpoints(versioned: &VersionedMember) -> impl Iterator<Item = &EndpointName> {
+    versioned
+        .checks
+        .iter()
+        .filter(|(_, state)| **state == CheckState::Failing)
+        .map(|(endpoint, _)| endpoint)
 }
 
 /// Returns the columns of the tab-separated output. Scripts depend on the order, so add new columns last.
