@@ -187,8 +187,12 @@ fn parse_voter(text: &str) -> Result<VoterRequest, String> {
 pub(crate) async fn run(args: BootstrapArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     match args.act {
         None => {
+            let show =
+                async |client: &Client, response: &RawApiResponse, output: &mut Output<'_>| {
+                    show_decision(client, response, output)
+                };
             args.view
-                .run(BOOTSTRAP_PEEK_PATH, args.format, output, show_decision)
+                .run(BOOTSTRAP_PEEK_PATH, args.format, output, show)
                 .await
         }
         Some(BootstrapSubcommand::Complete(args)) => complete(args, output).await,

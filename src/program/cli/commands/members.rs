@@ -115,7 +115,7 @@ pub(crate) async fn run(args: MembersArgs, output: &mut Output<'_>) -> Result<Ou
             output,
         )
     };
-    args.view.run_async(&path, format, output, show).await
+    args.view.run(&path, format, output, show).await
 }
 
 /// Prints the members in `format`. The default is a table on a terminal, and tab-separated lines otherwise.

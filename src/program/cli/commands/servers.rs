@@ -74,7 +74,7 @@ pub(crate) async fn run(args: &ServersArgs, output: &mut Output<'_>) -> Result<O
         })
     };
 
-    match args.view.run_async(&path, format, output, show).await {
+    match args.view.run(&path, format, output, show).await {
         Err(CliError::Client(error)) => Err(error.explain_missing_route("upgrade it").into()),
         result => result,
     }

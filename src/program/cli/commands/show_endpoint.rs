@@ -43,7 +43,7 @@ pub(crate) async fn run(
         }
         Ok(Outcome::Done)
     };
-    args.view.run_async(path, args.format, output, show).await
+    args.view.run(path, args.format, output, show).await
 }
 
 /// Prints a quorum summary followed by the details. The exit code shows whether there is a quorum.
@@ -66,5 +66,5 @@ pub(crate) async fn quorum(args: &ShowArgs, output: &mut Output<'_>) -> Result<O
             Outcome::NothingMatched
         })
     };
-    args.view.run_async(path, args.format, output, show).await
+    args.view.run(path, args.format, output, show).await
 }

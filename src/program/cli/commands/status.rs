@@ -169,7 +169,7 @@ async fn query(args: &StatusArgs, output: &mut Output<'_>) -> Result<Completion,
         })
     };
 
-    match args.view.run_async(PATH, args.format, output, show).await {
+    match args.view.run(PATH, args.format, output, show).await {
         Err(CliError::Client(error)) => Err(error
             .explain_missing_route("upgrade it, or use `chronik-agent quorum`")
             .into()),

@@ -42,20 +42,6 @@ impl WatchFlags {
         path: &str,
         format: Format,
         output: &mut Output<'_>,
-        show: impl Fn(&Client, &RawApiResponse, &mut Output<'_>) -> Result<Outcome, CliError>,
-    ) -> Result<Outcome, CliError> {
-        let show = async |client: &Client, response: &RawApiResponse, output: &mut Output<'_>| {
-            show(client, response, output)
-        };
-        self.run_async(path, format, output, show).await
-    }
-
-    /// As [`Self::run`], for a `show` that makes requests of its own.
-    pub(crate) async fn run_async(
-        &self,
-        path: &str,
-        format: Format,
-        output: &mut Output<'_>,
         show: impl AsyncFn(&Client, &RawApiResponse, &mut Output<'_>) -> Result<Outcome, CliError>,
     ) -> Result<Outcome, CliError> {
         let client = self.at.client()?;
