@@ -392,9 +392,15 @@ impl Command {
             Self::Rtt(args) => rtt::run(args, output).await,
             Self::Quorum(args) => show_endpoint::quorum(&args, output).await,
             Self::Bootstrap(args) => bootstrap::run(args, output).await,
-            Self::Discovery(args) => show_endpoint::run(&args, "/v1/discovery", output).await,
-            Self::Myself(args) => show_endpoint::run(&args, "/v1/self", output).await,
-            Self::Info(args) => show_endpoint::run(&args, "/v1/info", output).await,
+            Self::Discovery(args) => {
+                show_endpoint::run(&args, show_endpoint::Endpoint::Discovery, output).await
+            }
+            Self::Myself(args) => {
+                show_endpoint::run(&args, show_endpoint::Endpoint::Myself, output).await
+            }
+            Self::Info(args) => {
+                show_endpoint::run(&args, show_endpoint::Endpoint::Info, output).await
+            }
             Self::Wait(args) => {
                 wait_progress::run_interruptible(wait::run(&args, output), interrupt)
                     .await

@@ -25,21 +25,42 @@ pub struct ShowArgs {
     format: Format,
 }
 
+/// An endpoint that [`run`] prints.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Endpoint {
+    Discovery,
+    Myself,
+    Info,
+}
+
+impl Endpoint {
+    fn path(self) -> &'static str {
+        match self {
+            Self::Discovery => "/v1/discovery",
+            Self::Myself => "/v1/self",
+            Self::Info => "/v1/info",
+        }
+    }
+}
+
 pub(crate) async fn run(
     args: &ShowArgs,
-    path: &str,
+    endpoint: Endpoint,
     output: &mut Output<'_>,
 ) -> Result<Outcome, CliError> {
+    let path = endpoint.path();
     let show = async |client: &Client, response: &RawApiResponse, output: &mut Output<'_>| {
-        match path {
-            "/v1/discovery" if output.terminal => {
+        match endpoint {
+            Endpoint::Discovery if output.terminal => {
                 discovery_tables::print(&client.parse(path, response)?, output)?;
             }
-            "/v1/self" if output.terminal => {
+            Endpoint::Myself if output.terminal => {
                 let hosts = client.hosts_for(output.terminal).await;
                 self_table::print(&client.parse(path, response)?, hosts.as_ref(), output)?;
             }
-            _ => table::show_fields(output, &client.parse(path, response)?)?,
+            Endpoint::Discovery | Endpoint::Myself | Endpoint::Info => {
+                table::show_fields(output, &client.parse(path, response)?)?;
+            }
         }
         Ok(Outcome::Done)
     };
