@@ -40,35 +40,36 @@ impl EnvironmentFile {
 
     /// Reads [`SYSTEM_FILE`]. A file that is missing, or that this user may not read, counts as empty.
     pub fn read_system_file() -> io::Result<Self> {
-        let path = Path::new(SYSTEM_FILE);
-        let bytes = fs::metadata(path)
-            .and_then(|metadata| text::require_regular(&metadata))
-            .and_then(|()| text::read_bytes(path, MAX_BYTES));
+        let bytes = match read_system_bytes() {
+            Ok(bytes) => bytes,
+            Err(error) if is_unavailable(&error) => return Ok(Self::default()),
+            Err(error) => return Err(error),
+        };
 
-        match bytes {
-            Ok(bytes) => {
-                let mut file = Self::parse(&bytes);
-                for warning in &mut file.warnings {
-                    *warning = format!("{SYSTEM_FILE}, {warning}");
-                }
-                Ok(file)
-            }
-            Err(error)
-                if matches!(
-                    error.kind(),
-                    ErrorKind::NotFound | ErrorKind::PermissionDenied
-                ) =>
-            {
-                Ok(Self::default())
-            }
-            Err(error) => Err(io::Error::new(
-                error.kind(),
-                format!(
-                    "cannot read {SYSTEM_FILE}: {error}; it must be a text file of NAME=VALUE lines"
-                ),
-            )),
+        let mut file = Self::parse(&bytes);
+        for warning in &mut file.warnings {
+            *warning = format!("{SYSTEM_FILE}, {warning}");
         }
+        Ok(file)
     }
+}
+
+/// Returns the contents of [`SYSTEM_FILE`], which must be a regular file within the size limit.
+pub fn read_system_bytes() -> io::Result<Vec<u8>> {
+    let path = Path::new(SYSTEM_FILE);
+    let bytes = fs::metadata(path)
+        .and_then(|metadata| text::require_regular(&metadata))
+        .and_then(|()| text::read_bytes(path, MAX_BYTES));
+
+    bytes.map_err(|error| {
+        if is_unavailable(&error) {
+            return error;
+        }
+        let message = format!(
+            "cannot read {SYSTEM_FILE}: {error}; it must be a text file of NAME=VALUE lines"
+        );
+        io::Error::new(error.kind(), message)
+    })
 }
 
 /// Passes the warnings about [`SYSTEM_FILE`] to `warn`, and runs this process again with the variables that it lacks,
@@ -107,4 +108,12 @@ pub fn restart_with_system_file(warn: impl Fn(&str)) -> io::Result<()> {
         .exec();
     let message = format!("cannot use the variables of {SYSTEM_FILE}: {error}");
     Err(io::Error::new(error.kind(), message))
+}
+
+/// Returns true if the file is missing, or this user may not read it.
+fn is_unavailable(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        ErrorKind::NotFound | ErrorKind::PermissionDenied
+    )
 }

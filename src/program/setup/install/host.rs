@@ -11,7 +11,7 @@ use std::{
 };
 
 use chronik_node::config::Config;
-use chronik_os::environment_file::EnvironmentFile;
+use chronik_os::environment_file;
 use chronik_providers::text;
 use chronik_servers::{is_unused_etcd, launch::data_dir::ID_FILE};
 use zeroize::Zeroizing;
@@ -319,11 +319,13 @@ fn file(path: &Path) -> io::Result<FileState> {
     let metadata = fs::metadata(path)?;
     let user = name("passwd", metadata.uid()).unwrap_or_default();
     let group = name("group", metadata.gid()).unwrap_or_default();
-    if path == Path::new(ENVIRONMENT) {
-        // This enforces its size limit.
-        EnvironmentFile::read_system_file()?;
-    }
-    let text = text::decode_commented(&Zeroizing::new(fs::read(path)?))?.into();
+
+    let bytes = if path == Path::new(ENVIRONMENT) {
+        environment_file::read_system_bytes()?
+    } else {
+        fs::read(path)?
+    };
+    let text = text::decode_commented(&Zeroizing::new(bytes))?.into();
 
     Ok(FileState {
         text,
