@@ -6,9 +6,8 @@ import time
 from http.client import HTTPException
 from pathlib import Path
 
-from store import Store
-
 from agent import Json, urlopen, write_durably
+from store import Store
 
 AGENT = "http://127.0.0.1:7947/v1"
 UNSAFE_FLAG = "start the agents without --replace-voters, which moves votes before the data is copied"

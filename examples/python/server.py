@@ -3,9 +3,8 @@
 import sys
 from pathlib import Path
 
-from store import Store
-
 import agent
+from store import Store
 
 data = Path(sys.argv[1], "raft")
 decision = agent.decide(data)

@@ -6,9 +6,8 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
-from dqlite_client import ADD, ASSIGN, REMOVE, STANDBY, TRANSFER, VOTER, Client
-
 import agent
+from dqlite_client import ADD, ASSIGN, REMOVE, STANDBY, TRANSFER, VOTER, Client
 
 
 def start():
