@@ -80,6 +80,27 @@ fn help_leads_with_a_short_summary() {
     assert!(run(["discover", "--help"]).stdout.contains("provider=aws"));
 }
 
+/// Released `CloudFormation` templates search `--help` for the flags that they may set.
+#[test]
+fn help_is_short_but_names_every_flag() {
+    let help = run(["--help"]).stdout;
+    let help_all = run(["--help-all"]).stdout;
+
+    assert!(help.lines().count() <= 120, "{help}");
+    assert!(help.contains("--help-all"), "{help}");
+
+    for flag in chronik_agent::config::FLAGS {
+        let name = format!("--{}", flag.name);
+        assert!(help.split_whitespace().any(|word| word == name), "{name}");
+
+        let variable = flag.name.replace('-', "_").to_uppercase();
+        assert!(
+            help_all.contains(&format!("CHRONIK_AGENT_{variable}")),
+            "{name}"
+        );
+    }
+}
+
 /// As in Consul, `agent` runs the agent, flags may have a single dash, and `version` prints the version.
 #[test]
 fn consuls_agent_and_version_commands_work() {

@@ -93,9 +93,11 @@ fn command_line(program: &ReleaseBinary) -> InterfaceFacts {
     let mut facts = InterfaceFacts::new();
     let mut commands = vec!["chronik-agent".to_owned()];
     while let Some(command) = commands.pop() {
-        // The program's own `-h` is only a summary.
+        // The program's own `-h` is only a summary, and so is its `--help` after release 0.8.0.
         let flag = if command.contains(' ') {
             "-h"
+        } else if program.run(&["--help-all"]).code == 0 {
+            "--help-all"
         } else {
             "--help"
         };

@@ -49,8 +49,8 @@ pub const FLAGS: &[Flag] = &[
     Flag {
         name: "bootstrap-expect",
         arity: FlagArity::One("N"),
-        help: "Number of servers that bootstrap the cluster. An agent with --join-only or --cluster-id never \
-               bootstraps, even if this is set, so all agents can share one configuration",
+        help: "Number of voters that bootstrap the cluster. Without --server, a new value on every voter also \
+               resizes it. An agent with --join-only or --cluster-id never bootstraps, even if this is set",
         default: Some("unset, never bootstrap"),
         set: |flags, given| given.store_optional(&mut flags.bootstrap_expect, parse_value::count),
         show: |flags| to_strings(flags.bootstrap_expect),
@@ -394,7 +394,7 @@ pub const FLAGS: &[Flag] = &[
     Flag {
         name: "backup-compression",
         arity: FlagArity::One("zstd|none"),
-        help: "Compression of the backups. Agents of release 0.3.0 cannot use a store with compressed ones",
+        help: "Compression of the backups",
         default: Some("zstd in a new store"),
         set: |flags, given| {
             given.store_optional(

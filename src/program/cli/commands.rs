@@ -217,8 +217,8 @@ fn subcommand<A: Args>(name: &'static str) -> clap::Command {
 }
 
 fn parse(program: clap::Command, words: Vec<OsString>) -> Result<ArgMatches, clap::Error> {
-    let is_summary = words.iter().any(|word| word == "-h");
-    let program = flag_compat::with_expanded_paths(help::with_grouped_help(program, is_summary));
+    let level = help::HelpLevel::requested_by(&words);
+    let program = flag_compat::with_expanded_paths(help::with_grouped_help(program, level));
     program
         .try_get_matches_from(&words)
         .map_err(|error| flag_compat::with_advice(error, &words))

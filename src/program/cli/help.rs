@@ -3,9 +3,9 @@
 #[cfg(test)]
 mod reference;
 
-use std::fmt::Write as _;
+use std::{ffi::OsString, fmt::Write as _};
 
-use clap::Command;
+use clap::{Arg, ArgAction, Command};
 
 /// The subcommands that most users need.
 const COMMON_COMMANDS: &[&str] = &[
@@ -46,12 +46,32 @@ pub(super) const FIRST_STEPS: &[(&str, &str)] = &[
 const COMMON_FLAGS: &str = "
 Common flags of the agent:
   --retry-join <SPEC>        Where to find the other agents: addresses, or a provider spec
-  --bootstrap-expect <N>     Number of servers that form the cluster
+  --bootstrap-expect <N>     Number of voters that form the cluster
   --server <KIND>            Kind of the local server, such as chronik or etcd
   --encrypt-key-file <FILE>  Gossip key from `keygen`, which automatic repair requires
   --backup <URL>             Shared directory or bucket for backups
   --config <FILE>            Read flags from a TOML file
   --check                    Check the configuration, and exit
+";
+
+/// The other flags that a sidecar commonly needs.
+const SIDECAR_FLAGS: &str = "
+More flags of the sidecar:
+  --cluster <NAME>           Agents with different cluster names never merge
+  --node-name <NAME>         Name of this member; by default, the host's name
+  --role observer            Only gossip and answer queries, and never vote
+  --replace-voters           Move a vote whenever its host stops or fails
+  --bind <ADDR[:PORT]>       Listen address for gossip; 0.0.0.0:7946 by default
+  --advertise <ADDR[:PORT]>  Address at which the other agents reach this one
+  --http <ADDR:PORT>         Listen address of the API; 127.0.0.1:7947 by default
+  --http-token-file <FILE>   Token that protects the API
+  --dns <ADDR:PORT>          Answer DNS queries for members and services
+  --tag <KEY=VALUE>          Metadata to publish
+  --endpoint <NAME=:PORT>    Address of a local service to publish
+  --endpoint-check <CHECK>   Check of that service, such as web=http:/health
+  --on <EVENT=CMD>           Shell command to run on an event
+  --state-dir <DIR>          Directory for the agent's identity and state
+  --log-level <LEVEL>        error, warn, info, debug or trace
 ";
 
 /// The other subcommands, grouped by purpose for `--help`.
@@ -263,9 +283,34 @@ const MAX_EXAMPLE_LEN: usize = 64;
 
 const WRITE_INFALLIBLE: &str = "writing to a String cannot fail";
 
-/// Returns `program` with its subcommands grouped in the help text and examples appended to each command's help. The
-/// summary, for `-h`, has only the first steps and the common commands and flags.
-pub(super) fn with_grouped_help(program: Command, is_summary: bool) -> Command {
+/// The width to which the list of flag names is wrapped.
+const LINE_WIDTH: usize = 100;
+
+/// How much the program's own help shows. Each level begins with the one before it.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum HelpLevel {
+    /// `-h`: the first steps, and the common commands and flags.
+    Summary,
+    /// `--help`: every command, the sidecar's flags, and the names of the other flags.
+    Sidecar,
+    /// `--help-all`: every command, and every flag with its description, default and variable.
+    All,
+}
+
+impl HelpLevel {
+    pub(super) fn requested_by(words: &[OsString]) -> Self {
+        if words.iter().any(|word| word == "--help-all") {
+            Self::All
+        } else if words.iter().any(|word| word == "-h") {
+            Self::Summary
+        } else {
+            Self::Sidecar
+        }
+    }
+}
+
+/// Returns `program` with its subcommands grouped in the help text and examples appended to each command's help.
+pub(super) fn with_grouped_help(program: Command, level: HelpLevel) -> Command {
     let mut text =
         "{about-with-newline}\n{usage-heading} chronik-agent [OPTIONS]   Run the agent\n       \
                     chronik-agent <COMMAND>   Run a command; each has its own --help\n"
@@ -277,19 +322,66 @@ pub(super) fn with_grouped_help(program: Command, is_summary: bool) -> Command {
     text += &group(&program, "Common commands", COMMON_COMMANDS);
     text += COMMON_FLAGS;
 
-    if is_summary {
-        text += "\nUse --help for all commands and flags, and for more examples.";
-    } else {
-        for (title, names) in GROUPS {
-            text += &group(&program, title, names);
+    match level {
+        HelpLevel::Summary => {
+            text += "\nUse --help for all commands and more flags, and --help-all for every flag.";
         }
-        text += &format!("\n{{all-args}}{{after-help}}\n\n{}", examples(""));
+        HelpLevel::Sidecar => {
+            text += SIDECAR_FLAGS;
+            text += &other_flag_names(&program);
+            text += &other_commands(&program);
+            text += &format!("{{after-help}}\n\n{}", examples(""));
+        }
+        HelpLevel::All => {
+            text += &other_commands(&program);
+            text += &format!("\n{{all-args}}{{after-help}}\n\n{}", examples(""));
+        }
     }
+
+    let help_all = Arg::new("help-all")
+        .long("help-all")
+        .action(ArgAction::HelpShort)
+        .help("Print help with every flag");
 
     // The subcommands are hidden from clap's own list, because the groups above replace it.
     program
+        .arg(help_all)
         .mut_subcommands(|command| with_examples(command).hide(true))
         .help_template(text)
+}
+
+/// Names the flags that `--help` does not describe. Scripts, such as that of the released `CloudFormation` templates,
+/// search `--help` for a flag to learn whether the agent supports it.
+fn other_flag_names(program: &Command) -> String {
+    let is_described = |flag: &String| {
+        let row = format!("\n  {flag} ");
+        COMMON_FLAGS.contains(&row) || SIDECAR_FLAGS.contains(&row)
+    };
+    let flags = program
+        .get_arguments()
+        .filter(|arg| !arg.is_hide_set())
+        .filter_map(Arg::get_long)
+        .map(|name| format!("--{name}"))
+        .filter(|flag| !is_described(flag));
+
+    let mut text = "\nOther flags, which --help-all describes:\n".to_owned();
+    let mut line = " ".to_owned();
+    for flag in flags {
+        if line.len() + 1 + flag.len() > LINE_WIDTH {
+            writeln!(text, "{line}").expect(WRITE_INFALLIBLE);
+            line = " ".to_owned();
+        }
+        write!(line, " {flag}").expect(WRITE_INFALLIBLE);
+    }
+    writeln!(text, "{line}").expect(WRITE_INFALLIBLE);
+    text
+}
+
+fn other_commands(program: &Command) -> String {
+    GROUPS
+        .iter()
+        .map(|(title, names)| group(program, title, names))
+        .collect()
 }
 
 /// Appends a subcommand's examples, if it has any, to its help.
@@ -369,7 +461,7 @@ mod tests {
         let program = commands::program();
         let first_steps = FIRST_STEPS.iter().map(|(line, _)| *line);
 
-        for text in first_steps.chain([COMMON_FLAGS]) {
+        for text in first_steps.chain([COMMON_FLAGS, SIDECAR_FLAGS]) {
             // The flags are the agent's, unless the second word names a subcommand.
             let second_word = text.split_whitespace().nth(1).unwrap();
             let command = program.find_subcommand(second_word).unwrap_or(&program);
