@@ -272,7 +272,16 @@ impl Facts<'_> {
             let is_newcomer = member.addr.ip() == sender.from.ip() && member.since >= sender.at;
             is_newcomer || member.addr == sender.from
         });
-        if has_joined { None } else { Some(sender) }
+        // It may also have joined, and stopped again.
+        let had_joined = self.membership.members.values().any(|member| {
+            let was_heard = member.last_heard > Some(sender.at);
+            member.addr.ip() == sender.from.ip() && was_heard && !member.status.is_active()
+        });
+        if has_joined || had_joined {
+            None
+        } else {
+            Some(sender)
+        }
     }
 
     pub fn own_name(&self) -> String {

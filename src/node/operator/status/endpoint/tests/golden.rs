@@ -638,3 +638,22 @@ fn status_matches_the_golden_file() {
         "rerun with UPDATE_PAGES=1, and review the difference"
     );
 }
+
+#[test]
+fn voter_that_fails_after_it_got_the_right_key_is_not_blamed_for_its_key() {
+    let blames_the_key = |heard_after_rejection: bool| {
+        let mut case = Case::new().locked_out();
+        let now = case.snapshot.taken;
+        let sender = case.snapshot.encryption.stranger.as_mut().unwrap();
+        sender.at = now - Duration::from_secs(10);
+
+        let silence = Duration::from_secs(if heard_after_rejection { 5 } else { 15 });
+        let members = &mut Arc::make_mut(&mut case.snapshot.membership).members;
+        members.get_mut(&fixture::id(3)).unwrap().last_heard = Some(now - silence);
+
+        format!("{:?}", case.status()).contains("another gossip key")
+    };
+
+    assert!(blames_the_key(false));
+    assert!(!blames_the_key(true));
+}
