@@ -69,9 +69,7 @@ impl Announcer {
         let verdict = watch.update(machine, &sources.providers.current().providers, now);
 
         machine.await_address(verdict.delays_bootstrap());
-        sources
-            .operator
-            .set_unreached(verdict == BridgeVerdict::Unreached);
+        sources.set_unreached(verdict == BridgeVerdict::Unreached);
         if let BridgeVerdict::Move(addr) = verdict {
             sources
                 .channels

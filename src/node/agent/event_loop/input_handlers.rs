@@ -269,7 +269,6 @@ impl EventLoop {
 
         // The leader must not learn that a server waits to join before it learns its version.
         self.sources
-            .operator
             .announce_installed_version(&mut self.machine, now);
         self.machine.server_attests(report, now);
     }
@@ -287,7 +286,7 @@ impl EventLoop {
         self.machine.server_was_polled(status.answers);
         if is_silent {
             self.machine.server_is_silent(now);
-        } else if !status.answers && self.sources.operator.is_poll_inconclusive() {
+        } else if !status.answers && self.sources.is_poll_inconclusive() {
             // The poll could not tell whether the server is up, so it is announced as neither up nor down.
             self.machine.server_is_unknown(now);
         }

@@ -65,6 +65,21 @@ impl SnapshotSources {
             channels,
         }
     }
+
+    /// Tells the status whether the other hosts fail to reach this agent's address.
+    pub(crate) fn set_unreached(&self, is_unreached: bool) {
+        self.operator.set_unreached(is_unreached);
+    }
+
+    /// Gossips the version of the local server's program.
+    pub(crate) fn announce_installed_version(&self, machine: &mut Machine, now: Instant) {
+        self.operator.announce_installed_version(machine, now);
+    }
+
+    /// Returns true if the last poll could not tell whether the local server is up.
+    pub(crate) fn is_poll_inconclusive(&self) -> bool {
+        self.operator.is_poll_inconclusive()
+    }
 }
 
 /// The publisher of the agent's state for the API and other tasks.
