@@ -94,6 +94,23 @@ impl ServerSigns<'_> {
         self.membership.members.values().any(is_plain_host) || !is_view_complete
     }
 
+    /// Returns true if the servers' cluster exists. A server that only reports its data never says that its cluster has
+    /// formed, so that report stands for it.
+    pub fn has_formed_cluster(&self) -> bool {
+        let Some(cluster) = &self.bootstrap.cluster else {
+            return false;
+        };
+
+        let only_reports_data = |member: &Member| {
+            let summary = &member.founding;
+            let is_followed =
+                summary.server_up.is_some() || ReservedTag::Server.of(&member.tags).is_some();
+            summary.attestation == Attestation::HoldsData && !is_followed
+        };
+        let mut members = counted_members(self.membership, Some(cluster));
+        cluster.established || (!self.has_driver && members.any(only_reports_data))
+    }
+
     fn has_local_server(&self) -> bool {
         self.has_driver || self.bootstrap.server.is_some()
     }

@@ -36,6 +36,31 @@ fn first_host_that_asks_creates_the_cluster_until_it_reports_data() {
 }
 
 #[test]
+fn servers_stay_listed_after_a_report_of_data_and_follow_the_seats() {
+    let [first, second, third] = &start_founders();
+    let wait_for_servers = |agent: &AgentProcess, has_spare: bool| {
+        poll_until(TIMEOUT, || {
+            let response = agent.get("/v1/servers");
+            let count = response.json()["servers"].as_array().map(Vec::len);
+            let is_expected = count == Some(3) && response.body.contains("spare") == has_spare;
+            is_expected.then_some(()).ok_or(response.body)
+        });
+    };
+    assert_eq!(peers_of(first)["create"], true);
+
+    assert_eq!(first.put("/v1/server", HAS_DATA).status(), 200);
+    let spare = &start_spare(first);
+    for agent in [first, second, third, spare] {
+        wait_for_servers(agent, false);
+    }
+
+    assert_succeeds(second, "leave --for-good");
+    for agent in [first, third, spare] {
+        wait_for_servers(agent, true);
+    }
+}
+
+#[test]
 fn plain_list_has_the_callers_port_and_chooses_no_creator() {
     let founders = start_founders();
     let [first, second, _third] = &founders;

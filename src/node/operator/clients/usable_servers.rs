@@ -63,8 +63,9 @@ impl UsableServers {
         if snapshot.quorum.status == QuorumStatus::Conflict {
             return Err(ServersUnknown::Conflict);
         }
+        let has_formed = snapshot.server_signs().has_formed_cluster();
         let voters = match &snapshot.founding.cluster {
-            Some(cluster) if cluster.established && !cluster.voters.is_empty() => &cluster.voters,
+            Some(cluster) if has_formed && !cluster.voters.is_empty() => &cluster.voters,
             Some(_) | None => return Err(ServersUnknown::NoCluster),
         };
 
