@@ -15,7 +15,7 @@ from test_rediscovery import alive, wait_until_met
 from test_upgrade import RELEASES, released_agent
 
 SERF_GUIDE = "docs/how-to/from-serf.md"
-LOGGER, LOGGED, SCRIPT, PROXY, SITE, UNIT_SETTING, UNITS, DEPLOYER, DEPLOY = code_blocks("docs/how-to/handlers.md", 9)
+SCRIPT, PROXY, SITE, UNIT_SETTING, UNITS, LOGGER, LOGGED, DEPLOYER, DEPLOY = code_blocks("docs/how-to/handlers.md", 9)
 WEB = "chronik-agent --retry-join host-1 --tag role=web --endpoint web=:8080 --endpoint-check web=tcp"
 
 

@@ -1,4 +1,4 @@
-//! Indexes the usable members and servers by name, and answers queries from that. `docs/how-to/services.md` lists the names.
+//! Indexes the usable members and servers by name, and answers queries from that. `docs/reference/services.md` lists the names.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
