@@ -9,6 +9,7 @@ pub mod data_archive;
 pub mod data_dir;
 mod data_layout;
 pub mod error;
+#[cfg(feature = "drivers")]
 pub mod own_settings;
 pub mod restore_journal;
 pub mod setting_origin;
