@@ -71,7 +71,7 @@ fn help_leads_with_a_short_summary() {
         "\"provider=aws tag_key=chronik tag_value=server\"",
         "sidecar container",
         "/v1/members",
-        "/v1/bootstrap",
+        "/v1/peers",
         "\n  members ",
     ] {
         assert!(before_etcd.contains(text), "{text}: {short}");

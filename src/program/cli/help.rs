@@ -39,7 +39,7 @@ pub(super) const FIRST_STEPS: &[(&str, &str)] = &[
     ),
     (
         "curl localhost:7947/v1/members",
-        "lists the agents as JSON; a new server polls /v1/bootstrap for its peers",
+        "lists the agents as JSON; your own server asks /v1/peers for its peers",
     ),
 ];
 
