@@ -81,12 +81,16 @@ impl Options {
     ///
     /// # Panics
     /// If a name is not in [`FLAGS`].
+    #[expect(
+        clippy::panic,
+        reason = "an unknown name is a mistake in the calling program"
+    )]
     pub fn from_flags<'a>(flags: impl IntoIterator<Item = (&'a str, &'a str)>) -> Self {
         let mut options = Self::default();
         for (name, value) in flags {
-            let flag = super::flags::find_flag(name)
-                .expect("the caller names a flag in FLAGS")
-                .name;
+            let Some(flag) = super::flags::find_flag(name).map(|flag| flag.name) else {
+                panic!("unknown flag `{name}`: use the command line's name, such as `retry-join`");
+            };
 
             let given = options.given.entry(flag).or_insert(RawFlagValues {
                 flag,
