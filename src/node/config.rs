@@ -391,7 +391,7 @@ mod tests {
 
         let mut flags = config_from_flags([("server", "api")]).unwrap().flags;
         let url = "http://127.0.0.1:2379".parse().unwrap();
-        flags.server = Some(chronik_servers::ServerFlag::Etcd(url));
+        flags.server = Some(ServerFlag::Etcd(url));
 
         let built = check_features(&flags).unwrap_err();
         assert!(built.to_string().contains("`drivers` feature"), "{built}");

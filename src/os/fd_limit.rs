@@ -12,7 +12,7 @@ use tokio::io::{Interest, unix::AsyncFd};
 /// The file descriptor limit to request: more than all of the agent's queues and connections need together.
 const TARGET_LIMIT: u64 = 16_384;
 
-/// Raises the soft limit to [`TARGET_LIMIT`], or to the hard limit if that is lower. Not for use in an embedded agent.
+/// Raises the soft limit to `TARGET_LIMIT`, or to the hard limit if that is lower. Not for use in an embedded agent.
 pub fn raise() {
     let mut limit = getrlimit(Resource::Nofile);
     let wanted = limit.maximum.unwrap_or(TARGET_LIMIT).min(TARGET_LIMIT);

@@ -52,7 +52,7 @@ impl<A> Capabilities<A> {
     };
 }
 
-/// The part of a [`Descriptor`] that does not depend on the server's address.
+/// The part of a `Descriptor` that does not depend on the server's address.
 #[derive(Debug)]
 pub struct Properties {
     /// The name in `--server`. It is part of stored server ids, so it must never change.

@@ -17,7 +17,7 @@ pub(crate) const MAX_DURATION: Duration = Duration::from_secs(24 * 60 * 60);
 /// Parses the duration of maintenance mode or of a turn.
 ///
 /// # Errors
-/// Fails if the text is not a duration from one second to [`MAX_DURATION`].
+/// Fails if the text is not a duration from one second to `MAX_DURATION`.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let is_allowed =
         |duration: &Duration| (Duration::from_secs(1)..=MAX_DURATION).contains(duration);
