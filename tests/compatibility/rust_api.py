@@ -155,8 +155,10 @@ class Crate:
                     if default := parameter["kind"].get("type", {}).get("default"):
                         yield f"default {name}<{parameter['name']} = {self.type(default)}>"
                 yield from {"struct": self.fields, "enum": self.variants, "trait": self.trait}[kind](item, name)
-                for impl in content.get("impls", []):
-                    yield from self.impl(self.items[impl]["inner"]["impl"], name)
+                for key in content.get("impls", []):
+                    impl = self.items[key]["inner"]["impl"]
+                    if not self.is_for_other_public_type(impl, item):
+                        yield from self.impl(impl, name)
             case _:
                 yield f"{kind} {name}"
 
@@ -219,6 +221,13 @@ class Crate:
             yield f"dyn {name}"
         for impl in trait["implementations"]:
             yield from self.impl(self.items[impl]["inner"]["impl"], name)
+
+    def is_for_other_public_type(self, impl: Node, item: Node) -> bool:
+        """rustdoc lists `impl From<A> for B` under B, and also under A if both are in one crate. B's facts cover it."""
+        kind, target = tagged(impl["for"])
+        if kind != "resolved_path" or target["id"] == item["id"] or target["id"] not in self.paths:
+            return False
+        return tuple(self.paths[target["id"]]["path"]) in self.public_names
 
     def impl(self, impl: Node, name: str) -> Iterator[str]:
         members = self.visible(impl["items"])
