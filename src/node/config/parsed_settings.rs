@@ -30,7 +30,7 @@ use crate::services::check_definition::EndpointCheck;
 /// The parsed value of every flag. Each value is valid on its own; `Config::new` checks that they are consistent.
 ///
 /// ```
-/// use chronik_agent::config::{Config, ConfigBuilder, Host};
+/// use chronik_node::{Config, ConfigBuilder, Host};
 ///
 /// let builder = ConfigBuilder { join: vec!["10.0.0.1:7946".parse()?], ..ConfigBuilder::default() };
 /// let config = Config::new(builder, &Host::here())?;
