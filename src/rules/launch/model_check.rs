@@ -50,6 +50,8 @@ struct Host {
     mounted: usize,
     access: Access,
     record: VolumeRecord,
+    /// True if this host's last server started on a volume. Otherwise, the host cannot know that one is missing.
+    expects_volume: bool,
     servers: u8,
     /// The server of this host that the leader lists.
     member: Option<u8>,
@@ -274,6 +276,7 @@ impl Host {
                 let moved = Self {
                     is_agent_new: true,
                     record: VolumeRecord::default(),
+                    expects_volume: false,
                     ..with(Origin::Silent)
                 };
                 vec![("move", moved)]
@@ -319,10 +322,11 @@ impl Host {
         let may_run_elsewhere = self.origin.is_some_and(|it| it != Origin::Terminated);
         let must_stay =
             is_member || self.is_cut_off || self.is_kept_out || self.access == Access::Denied;
+        let lacks_volume = self.expects_volume && self.mounted == UNMOUNTED;
         loop {
             mutant(&mut facts);
             match decide(&facts) {
-                Instruction::Check(Check::Data) if self.mounted == UNMOUNTED => {
+                Instruction::Check(Check::Data) if lacks_volume => {
                     return Err("uses the hidden directory");
                 }
                 Instruction::Check(check) => {
@@ -423,6 +427,7 @@ impl Host {
         self.servers += u8::from(!has_data);
         let id = *self.volumes[self.mounted].get_or_insert(self.servers);
         (self.member, self.is_listed, self.origin) = (Some(id), true, None);
+        self.expects_volume = self.mounted != UNMOUNTED;
         self.record =
             self.record
                 .after_start(&self.dirs(), Some("8:0"), Some((id.to_string(), has_data)));
