@@ -112,7 +112,7 @@ fn print(line: &BenchResultLine, name: &str, size: usize, mut seconds: Vec<f64>)
 fn measure_ping(name: &str, size: usize, hub: fn(usize, Instant) -> HubCluster) {
     let mut hub = hub(size, now());
     let (from, ping) = hub.next_ping();
-    while hub.node.backlog() != chronik_agent::gossip::Backlog::default() {
+    while hub.node.backlog() != chronik_core::gossip::Backlog::default() {
         hub.node.handle_datagram(from, &ping, hub.now);
         assert_eq!(hub.drain(), 1, "expected exactly one ack");
     }

@@ -89,7 +89,7 @@ fn help_is_short_but_names_every_flag() {
     assert!(help.lines().count() <= 120, "{help}");
     assert!(help.contains("--help-all"), "{help}");
 
-    for flag in chronik_agent::config::FLAGS {
+    for flag in chronik_node::config::FLAGS {
         let name = format!("--{}", flag.name);
         assert!(help.split_whitespace().any(|word| word == name), "{name}");
 

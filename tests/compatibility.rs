@@ -5,11 +5,8 @@
 mod interface;
 mod interface_facts;
 mod migration;
-mod older_agent;
 mod openapi;
 mod replaced_voter;
-mod rust_api_9312a66;
-mod rust_api_features;
 mod state;
 mod version;
 

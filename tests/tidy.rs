@@ -103,17 +103,6 @@ fn without_test_modules(mut files: Vec<(String, String)>) -> Vec<(String, String
     files
 }
 
-/// The files without the compatibility modules and their re-exports, which keep old paths and so cross every layer.
-fn without_compat(files: Vec<(String, String)>) -> Vec<(String, String)> {
-    let is_kept = |line: &&str| !line.starts_with("pub use crate::compat::");
-    let files = files
-        .into_iter()
-        .filter(|(path, _)| !path.contains("/compat") && !path.ends_with("/reexports.rs"));
-    files
-        .map(|(path, text)| (path, text.split_inclusive('\n').filter(is_kept).collect()))
-        .collect()
-}
-
 /// Returns the paths, without `.rs`, of the test-only modules that `text` declares.
 fn test_modules(path: &str, text: &str) -> Vec<String> {
     let folder = path.trim_end_matches(".rs").trim_end_matches("/lib");
@@ -375,7 +364,7 @@ fn only_the_swim_module_names_foca() {
 
 #[test]
 fn no_import_cycles() {
-    let files = without_compat(without_test_modules(files(".rs")));
+    let files = without_test_modules(files(".rs"));
     let found = ACYCLIC_CRATES
         .iter()
         .flat_map(|folder| imports::find_cycles(folder, &files));
@@ -396,7 +385,7 @@ fn no_import_cycles() {
 
 /// Returns the non-test files under `src`.
 fn sources() -> Vec<(String, String)> {
-    let files = without_compat(without_test_modules(files(".rs")));
+    let files = without_test_modules(files(".rs"));
     files
         .into_iter()
         .filter(|(path, _)| path.starts_with("src/"))

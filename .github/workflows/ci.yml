@@ -21,7 +21,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [lint, test, compat, smoke]
+        stage: [lint, test, smoke]
     uses: ./.github/workflows/debian.yml
     with:
       command: .ci/run ${{ matrix.stage }}

@@ -16,7 +16,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [lint, extra-lint, test, compat, package, kubernetes, servers]
+        stage: [lint, extra-lint, test, package, kubernetes, servers]
     uses: ./.github/workflows/debian.yml
     with:
       command: .ci/run ${{ matrix.stage }}

@@ -6,17 +6,19 @@ use std::{
     time::{Instant, SystemTime},
 };
 
-use chronik_agent::{
+use chronik_core::{
     bootstrap::{Decision, Status},
-    config::{Config, Host, HttpAddr, Options},
     counters::Counters,
-    handle::{Handle, live_config::LiveConfig},
-    http,
     membership::Membership,
     node::Epoch,
     quorum::Quorum,
-    snapshot::{AgentStartupInfo, Clock, Discovery, Snapshot, StateWriteStats},
     wire::EncryptionStatus,
+};
+use chronik_node::{
+    config::{Config, Host, HttpAddr, Options},
+    handle::{Handle, live_config::LiveConfig},
+    http,
+    snapshot::{AgentStartupInfo, Clock, Discovery, Snapshot, StateWriteStats},
 };
 use tokio::sync::{mpsc, watch};
 
@@ -72,7 +74,7 @@ pub(super) fn measure_members(size: usize) {
 
 fn snapshot(
     membership: &Membership,
-    id: chronik_agent::node::NodeId,
+    id: chronik_core::node::NodeId,
     addr: SocketAddr,
     started: Instant,
 ) -> Snapshot {
@@ -117,5 +119,9 @@ fn snapshot(
         joined: true,
         leaving: false,
         taken: started,
+        view: Arc::default(),
+        servers: Default::default(),
+        versions: Arc::default(),
+        voter_list: Default::default(),
     }
 }

@@ -7,7 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use chronik_agent::{
+use chronik_core::{
     bootstrap::{self, BootstrapPolicy, BootstrapRecord, FounderExpectation, NodeRecord, SeedGate},
     gossip::{self, Backlog, DialError, Gossip, Settings, Timing, Transmit},
     machine::Machine,

@@ -5,7 +5,7 @@
 
 use std::{cell::RefCell, net::SocketAddr, rc::Rc, time::Duration};
 
-use chronik_agent::{
+use chronik_core::{
     gossip::{self, Timing},
     membership::Metadata,
     wire::Key,

@@ -6,7 +6,7 @@ use bytes::Buf as _;
 use chacha20poly1305::{
     AeadInOut as _, KeyInit as _, Tag, XChaCha20Poly1305, XNonce, aead::inout::InOutBuf,
 };
-use chronik_agent::wire::LONG_FRAME;
+use chronik_core::wire::LONG_FRAME;
 use minicbor::{Decode, Decoder, bytes::ByteVec};
 
 use crate::wire::frames::CLUSTER;

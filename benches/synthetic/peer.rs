@@ -8,7 +8,7 @@ use std::{
     rc::Rc,
 };
 
-use chronik_agent::{
+use chronik_core::{
     membership::Coordinate,
     wire::{Kind, MAX_DATAGRAM},
 };

@@ -6,9 +6,10 @@ use serde_json::Value;
 
 use crate::{
     address::{self, Address, AddressFault},
-    lookup::{Lookup, LookupError},
+    failure::Failure,
     resolve_hosts::HostNameResolver,
     sanitize::one_line_excerpt,
+    seeds::{Coverage, Seeds},
     text,
     validate_poll_results::MAX_ADDRS,
 };
@@ -47,7 +48,7 @@ pub(crate) async fn seeds(
     port: Option<NonZeroU16>,
     names: &HostNameResolver,
     redact: Redact<'_>,
-) -> Result<Lookup, LookupError> {
+) -> Result<Seeds, Failure> {
     let ParsedAddressList {
         mut addrs,
         warnings,
@@ -56,7 +57,7 @@ pub(crate) async fn seeds(
     } = ParsedAddressList::read(document, redact)?;
     // Only a JSON list without entries gets here empty. It is valid, but `look_up` would fail for lack of addresses.
     if addrs.is_empty() {
-        return Ok(Lookup::default());
+        return Ok(Seeds::default());
     }
 
     if port.is_some() {
@@ -69,9 +70,9 @@ pub(crate) async fn seeds(
     let explain = |fault: &str| format!("lists no address that can be resolved: {fault}");
     let mut lookup = found.map_err(|error| error.map_message(explain))?;
 
-    lookup.seeds.warnings.splice(..0, warnings);
+    lookup.warnings.splice(..0, warnings);
     if is_truncated {
-        lookup.mark_unresolved();
+        lookup.coverage = lookup.coverage.max(Coverage::Unresolved);
     }
     Ok(lookup)
 }

@@ -49,8 +49,8 @@ pub use self::{
     s3_access::S3Access,
 };
 use crate::{
-    discover::{Cadence, Discover, InstanceState, Presence},
-    lookup::{ListKind, Lookup, LookupError, to_public},
+    discover::{Cadence, Discover, InstanceState, ListKind, Presence},
+    failure::Failure,
     registration::{Registration, Source},
     seeds::{DiscoverError, FailureKind, Seeds},
     spec::error::SpecError,
@@ -203,7 +203,7 @@ impl Provider {
     }
 
     /// Lists the matching EC2 instances or ECS tasks as seeds. Opens a session first if there is no usable one.
-    async fn poll(&self, mut clusters: KnownClusters) -> Result<Lookup, AwsPollError> {
+    async fn poll(&self, mut clusters: KnownClusters) -> Result<Seeds, AwsPollError> {
         let Session {
             client,
             endpoint_info,
@@ -248,7 +248,7 @@ impl Provider {
 
     /// Lists the matching instances among those that Auto Scaling knows, as a fallback when EC2 cannot list the region.
     /// Auto Scaling supplies the ids, so that EC2 can be asked about each zone separately.
-    async fn poll_by_zone(&self) -> Result<Lookup, AwsPollError> {
+    async fn poll_by_zone(&self) -> Result<Seeds, AwsPollError> {
         let Session {
             client: Client::Ec2(client, filter),
             endpoint_info,
@@ -256,7 +256,7 @@ impl Provider {
         } = self.session().await?
         else {
             // This is not reached, because `can_poll_by_zone` rules out ECS.
-            return Ok(Lookup::default());
+            return Ok(Seeds::default());
         };
 
         let auto_scaling =
@@ -321,10 +321,6 @@ impl Provider {
 #[async_trait]
 impl Discover for Provider {
     async fn discover(&self) -> Result<Seeds, DiscoverError> {
-        to_public(NAME, self.look_up_seeds().await)
-    }
-
-    async fn look_up_seeds(&self) -> Result<Lookup, LookupError> {
         let poll = Box::pin(self.poll(KnownClusters::default()));
         let error = match self.run(poll).await {
             Ok(lookup) => return Ok(lookup),
@@ -333,13 +329,13 @@ impl Discover for Provider {
         // An outage is a server error with an AWS error code, or a request that the SDK timed out. A failure to connect
         // and the timeout of the whole poll do not count.
         if !error.is_outage || !self.can_poll_by_zone() {
-            return Err(error.into());
+            return into_discover_result(Err(error));
         }
 
         // While a zone is disrupted, EC2 may fail to list the region but still describe the instances in other zones.
         let result = match self.run(Box::pin(self.poll_by_zone())).await {
             // The fallback sees only some instances, so an empty result does not show that there are no seeds.
-            Ok(lookup) if lookup.seeds.addrs.is_empty() => Err(error),
+            Ok(lookup) if lookup.addrs.is_empty() => Err(error),
             Ok(lookup) => Ok(lookup),
             Err(fallback_error) => {
                 let message = format!(
@@ -349,16 +345,16 @@ impl Discover for Provider {
                 Err(AwsPollError::new(error.kind, &message))
             }
         };
-        Ok(result?)
+        into_discover_result(result)
     }
 
-    async fn refresh(&self) -> Result<Lookup, LookupError> {
+    async fn refresh(&self) -> Result<Seeds, DiscoverError> {
         if self.spec.target.service() != Service::Ecs {
-            return self.look_up_seeds().await;
+            return self.discover().await;
         }
 
         let clusters = self.ecs_clusters.borrow().clone();
-        Ok(self.run(Box::pin(self.poll(clusters))).await?)
+        into_discover_result(self.run(Box::pin(self.poll(clusters))).await)
     }
 
     fn list_kind(&self) -> ListKind {
@@ -471,15 +467,6 @@ impl Discover for Provider {
             instances::list(&client, &filter, self.port(), &endpoint_info, &mut no_tags).await
         });
         into_discover_result(self.run(request).await).map(|lookup| lookup.seeds)
-    }
-}
-
-impl From<AwsPollError> for LookupError {
-    fn from(error: AwsPollError) -> Self {
-        Self {
-            kind: error.kind,
-            ..error.message.into()
-        }
     }
 }
 

@@ -4,10 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use async_trait::async_trait;
 
-use crate::{
-    lookup::{ListKind, Lookup, LookupError},
-    seeds::{DiscoverError, Seeds},
-};
+use crate::seeds::{DiscoverError, Seeds};
 
 /// A source of seed addresses that is polled repeatedly.
 #[async_trait]
@@ -18,26 +15,16 @@ pub trait Discover: Send + Sync {
     /// Returns a one-line message that says what failed and how to fix it. It never contains a secret.
     async fn discover(&self) -> Result<Seeds, DiscoverError>;
 
-    /// Polls like [`Self::discover`], with a typed result.
-    ///
-    /// # Errors
-    /// As for [`Self::discover`].
-    #[doc(hidden)]
-    async fn look_up_seeds(&self) -> Result<Lookup, LookupError> {
-        Ok(Lookup::from_public(self.discover().await?))
-    }
-
     /// Polls for an agent that has already found its peers. It may look mainly where earlier polls found hosts,
     /// because an agent that starts elsewhere calls [`Self::discover`] and finds those.
     ///
     /// # Errors
     /// As for [`Self::discover`].
-    #[doc(hidden)]
-    async fn refresh(&self) -> Result<Lookup, LookupError> {
-        self.look_up_seeds().await
+    async fn refresh(&self) -> Result<Seeds, DiscoverError> {
+        self.discover().await
     }
 
-    #[doc(hidden)]
+    /// Returns how the source's list comes about.
     fn list_kind(&self) -> ListKind {
         ListKind::Generated
     }
@@ -46,13 +33,11 @@ pub trait Discover: Send + Sync {
     fn cadence(&self) -> Cadence;
 
     /// Returns the keys that [`Self::copied_tags`] can have.
-    #[doc(hidden)]
     fn copied_tag_keys(&self) -> Vec<String> {
         Vec::new()
     }
 
     /// Returns the tags of an instance that `copy_tags` selects, or `None` if the last successful poll did not list it.
-    #[doc(hidden)]
     fn copied_tags(&self, _id: &str) -> Option<BTreeMap<String, String>> {
         None
     }
@@ -75,7 +60,6 @@ pub trait Discover: Send + Sync {
     ///
     /// # Errors
     /// As for [`Self::discover`].
-    #[doc(hidden)]
     async fn instance_states(
         &self,
         ids: &[String],
@@ -123,6 +107,19 @@ pub trait Discover: Send + Sync {
     }
 }
 
+/// How a source's list comes about.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ListKind {
+    /// It is part of the spec.
+    Fixed,
+    /// It may be written by hand, and name only some of the hosts.
+    Manual,
+    /// A program lists every host.
+    Generated,
+    /// A platform lists every host, with its instance.
+    Instances,
+}
+
 /// Whether an instance still exists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Presence {
@@ -135,15 +132,17 @@ pub enum Presence {
 }
 
 /// What one provider says about an instance. If several are asked, the least of their answers counts.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum InstanceState {
+    /// It is running.
     Running,
     /// It may be running, or may be started again.
     Exists,
     /// It is being terminated, which cannot be undone.
     ShuttingDown,
+    /// It can never run again.
     Terminated,
+    /// The cloud has made no clear statement.
     Unknown,
     /// It is not where this provider looks, and the platform keeps no record of what was deleted.
     Absent,

@@ -29,8 +29,8 @@ use self::{
 };
 use crate::{
     address::Address,
-    discover::{Cadence, Discover},
-    lookup::{ListKind, Lookup, LookupError, to_public},
+    discover::{Cadence, Discover, ListKind},
+    failure::Failure,
     registration::{Registration, Source},
     sanitize::one_line,
     seeds::{DiscoverError, Seeds},
@@ -79,7 +79,7 @@ struct Provider {
 
 impl Provider {
     /// Performs the DNS lookup. Re-reads `/etc/resolv.conf` each time, so that changes take effect.
-    async fn poll(&self) -> Result<DnsLookupResult, LookupError> {
+    async fn poll(&self) -> Result<DnsLookupResult, Failure> {
         let Some(resolver) = &self.records.resolver else {
             let conf = ResolvConf::read().await?;
             let servers = server_pool(conf.servers.clone(), conf.transport);
@@ -102,7 +102,7 @@ impl Provider {
         &self,
         servers: &NameServerPool,
         conf: Option<&ResolvConf>,
-    ) -> Result<DnsLookupResult, LookupError> {
+    ) -> Result<DnsLookupResult, Failure> {
         let DnsSourceSpec {
             query, search_mode, ..
         } = &self.records;
@@ -180,8 +180,8 @@ async fn look_up(
 }
 
 /// Converts the result of a DNS lookup into the result of a poll.
-fn into_lookup(found: Result<DnsLookupResult, LookupError>) -> Result<Lookup, LookupError> {
-    let found = found.map_err(|error| error.map_message(one_line))?;
+fn into_seeds(found: Result<DnsLookupResult, Failure>) -> Result<Seeds, DiscoverError> {
+    let found = found.map_err(|error| error.map_message(one_line).in_provider(NAME))?;
 
     let mut seeds = Seeds {
         valid_for: found.min_ttl.map(|ttl| Duration::from_secs(ttl.into())),
@@ -190,33 +190,25 @@ fn into_lookup(found: Result<DnsLookupResult, LookupError>) -> Result<Lookup, Lo
             .iter()
             .map(|warning| one_line(warning))
             .collect(),
+
+        coverage: found.coverage,
+        lacks_ipv6: found.lacks_ipv6,
         ..Seeds::default()
     };
     seeds.extend(found.addrs.into_iter().map(|found| found.addr));
-    Ok(Lookup {
-        coverage: found.coverage,
-        lacks_ipv6: found.lacks_ipv6,
-        ..Lookup::complete(seeds)
-    })
+    Ok(seeds)
 }
 
-impl From<DnsLookupError> for LookupError {
+impl From<DnsLookupError> for Failure {
     fn from(error: DnsLookupError) -> Self {
-        Self {
-            is_absence: error.is_absence(),
-            ..error.message().to_owned().into()
-        }
+        Self::of_names(error.message().to_owned(), error.is_absence())
     }
 }
 
 #[async_trait]
 impl Discover for Provider {
     async fn discover(&self) -> Result<Seeds, DiscoverError> {
-        to_public(NAME, self.look_up_seeds().await)
-    }
-
-    async fn look_up_seeds(&self) -> Result<Lookup, LookupError> {
-        into_lookup(self.poll().await)
+        into_seeds(self.poll().await)
     }
 
     fn list_kind(&self) -> ListKind {

@@ -4,11 +4,12 @@
 use std::{num::NonZeroU16, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
+use tokio::process::Command;
 
 use crate::{
-    address_list, command,
+    address_list,
     discover::{Cadence, Discover},
-    lookup::{Lookup, LookupError, to_public},
+    failure::Failure,
     redact::mask,
     registration::{Registration, Source},
     resolve_hosts::HostNameResolver,
@@ -17,6 +18,7 @@ use crate::{
         error::SpecError,
         keys::{Keys, Schema},
     },
+    subprocess,
 };
 
 const NAME: &str = "exec";
@@ -76,14 +78,18 @@ struct Provider {
 }
 
 impl Provider {
-    async fn poll(&self) -> Result<Lookup, LookupError> {
-        let printed = command::run(
-            &self.spec.command,
+    async fn poll(&self) -> Result<Seeds, Failure> {
+        let mut shell = Command::new("sh");
+        shell.args(["-c", &self.spec.command]);
+        let printed = subprocess::run(
+            shell,
+            &[],
             COMMAND_TIMEOUT,
             address_list::MAX_DOCUMENT_BYTES,
         )
         .await;
-        let printed = printed.map_err(|fault| format!("the command {fault}"))?;
+        let printed = printed.map_err(|fault| format!("the command failed: {fault}"))?;
+
         let seeds = address_list::seeds(&printed, self.spec.port, &self.resolver, &mask).await;
         seeds.map_err(|error| error.map_message(|fault| format!("the command's output {fault}")))
     }
@@ -92,12 +98,10 @@ impl Provider {
 #[async_trait]
 impl Discover for Provider {
     async fn discover(&self) -> Result<Seeds, DiscoverError> {
-        to_public(NAME, self.look_up_seeds().await)
-    }
-
-    async fn look_up_seeds(&self) -> Result<Lookup, LookupError> {
         // Command-line tools may print their credentials when those are rejected.
-        self.poll().await.map_err(|error| error.map_message(mask))
+        self.poll()
+            .await
+            .map_err(|error| error.map_message(mask).in_provider(NAME))
     }
 
     fn cadence(&self) -> Cadence {

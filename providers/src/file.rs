@@ -13,9 +13,9 @@ use tokio::sync::Semaphore;
 
 use crate::{
     address_list,
-    discover::{Cadence, Discover},
+    discover::{Cadence, Discover, ListKind},
     expand_path::expand_path,
-    lookup::{ListKind, Lookup, LookupError, to_public},
+    failure::Failure,
     registration::{Registration, Source},
     resolve_hosts::HostNameResolver,
     seeds::{DiscoverError, Seeds},
@@ -91,7 +91,7 @@ struct Provider {
 impl Provider {
     /// Reads the file, and resolves the addresses in it. Only one read runs at a time, so that a hung disk blocks only
     /// one thread.
-    async fn poll(&self) -> Result<Lookup, LookupError> {
+    async fn poll(&self) -> Result<Seeds, Failure> {
         let path = self.spec.path.clone();
         let Ok(permit) = Arc::clone(&self.read_permit).try_acquire_owned() else {
             let message = format!(
@@ -129,11 +129,9 @@ fn read(path: &Path) -> Result<Vec<u8>, String> {
 #[async_trait]
 impl Discover for Provider {
     async fn discover(&self) -> Result<Seeds, DiscoverError> {
-        to_public(NAME, self.look_up_seeds().await)
-    }
-
-    async fn look_up_seeds(&self) -> Result<Lookup, LookupError> {
-        self.poll().await
+        self.poll()
+            .await
+            .map_err(|failure| failure.in_provider(NAME))
     }
 
     fn list_kind(&self) -> ListKind {

@@ -25,9 +25,8 @@ use self::{
     pod_watch::{PodQuery, PodWatch},
 };
 use crate::{
-    discover::{Cadence, Discover, Presence},
+    discover::{Cadence, Discover, ListKind, Presence},
     expand_path::expand_path,
-    lookup::ListKind,
     registration::{Registration, Source},
     seeds::{DiscoverError, Seeds},
     spec::{

@@ -1,7 +1,7 @@
 //! Discovers seed addresses through providers, and parses the specs that select and configure a provider. A provider
 //! returns only addresses and how long they stay valid; it knows nothing about nodes, clusters or quorums.
 //!
-//! The crate also has the input handling that it shares with the agent: [`text`] and [`expand_path()`].
+//! The crate also has the input handling that it shares with the agent: [`text`], [`subprocess`] and [`expand_path()`].
 
 mod address;
 #[cfg(any(feature = "clouds", feature = "exec", feature = "file"))]
@@ -10,8 +10,6 @@ mod address_list;
 mod aws;
 #[cfg(feature = "clouds")]
 mod clouds;
-#[cfg(feature = "exec")]
-mod command;
 mod custom;
 mod discover;
 #[cfg(feature = "dns")]
@@ -23,6 +21,7 @@ mod error_chain;
 #[cfg(feature = "exec")]
 mod exec;
 mod expand_path;
+mod failure;
 #[cfg(feature = "file")]
 mod file;
 #[cfg(any(test, fuzzing))]
@@ -30,13 +29,8 @@ mod file;
 pub mod fuzzing;
 #[cfg(feature = "k8s")]
 mod k8s;
-#[doc(hidden)]
-pub mod lookup;
 #[cfg(feature = "mdns")]
 mod mdns;
-#[cfg(feature = "exec")]
-mod process_group;
-#[cfg(any(feature = "aws", feature = "exec", test))]
 mod redact;
 mod registration;
 mod registry;
@@ -46,6 +40,7 @@ mod secret;
 mod seeds;
 mod spec;
 mod static_list;
+pub mod subprocess;
 mod suggest;
 pub mod text;
 mod validate_poll_results;
@@ -54,17 +49,15 @@ pub use async_trait::async_trait;
 
 #[cfg(feature = "aws")]
 pub use crate::aws::{Ec2Lifecycle, GroupInstance, GroupState, S3Access};
-#[doc(hidden)]
-pub use crate::discover::InstanceState;
 #[cfg(feature = "k8s")]
 pub use crate::k8s::StatefulSet;
 pub use crate::{
     address::{Address, AddressFault, Host, HostName, parse_port},
     custom::Options,
-    discover::{Cadence, Discover, Presence, TerminationNotice},
+    discover::{Cadence, Discover, InstanceState, ListKind, Presence, TerminationNotice},
     expand_path::expand_path,
     registry::{Registry, Spec},
-    seeds::{DiscoverError, FailureKind, Instance, Seeds},
+    seeds::{Coverage, DiscoverError, FailureKind, Instance, Seeds},
     spec::{error::SpecError, pairs::GrammarFault},
     suggest::{misspelling_of, nearest},
     validate_poll_results::Reach,

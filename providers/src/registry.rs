@@ -252,14 +252,12 @@ impl Spec {
     }
 
     /// Returns the keys that a built-in provider accepts.
-    #[doc(hidden)]
     #[must_use]
     pub fn keys_of(provider: &str) -> &'static [&'static str] {
         schema_of(&[], provider).map_or(&[], |schema| schema.keys)
     }
 
     /// Returns warnings about values that are valid, but probably do not mean what was intended.
-    #[doc(hidden)]
     #[must_use]
     pub fn doubts(&self) -> Vec<String> {
         let public = self

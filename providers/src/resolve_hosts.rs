@@ -13,7 +13,8 @@ use tokio::time::timeout;
 
 use crate::{
     address::{Address, Host},
-    lookup::{Coverage, Lookup, LookupError},
+    failure::Failure,
+    seeds::{Coverage, FailureKind, Seeds},
 };
 
 /// Maximum number of concurrent lookups. Each occupies one of the 512 threads in the runtime's blocking pool.
@@ -47,7 +48,7 @@ pub(crate) struct HostNameResolver {
 }
 
 /// The result of one lookup: the name's index in the list, and its addresses or an error message.
-type IndexedHostLookup = (usize, Result<Vec<SocketAddr>, LookupError>);
+type IndexedHostLookup = (usize, Result<Vec<SocketAddr>, Failure>);
 
 impl HostNameResolver {
     pub(crate) fn new(default_port: u16) -> Self {
@@ -63,7 +64,7 @@ impl HostNameResolver {
     ///
     /// # Errors
     /// Fails with the joined warnings if no address was found.
-    pub(crate) async fn look_up(&self, list: &[Address]) -> Result<Lookup, LookupError> {
+    pub(crate) async fn look_up(&self, list: &[Address]) -> Result<Seeds, Failure> {
         let default_port = self.default_port;
         let lookups =
             stream::iter(list.iter().cloned().enumerate()).map(move |(index, addr)| async move {
@@ -76,11 +77,11 @@ impl HostNameResolver {
 
         // The answers arrive in any order, but the seeds keep the order of the list.
         let mut answers = BTreeMap::from_iter(answers);
-        let mut found = Lookup::default();
+        let mut found = Seeds::default();
         for (index, addr) in list.iter().enumerate() {
             let error = match answers.remove(&index) {
                 Some(Ok(addrs)) => {
-                    found.seeds.addrs.extend(addrs);
+                    found.addrs.extend(addrs);
                     continue;
                 }
                 Some(Err(error)) => error,
@@ -88,17 +89,15 @@ impl HostNameResolver {
             };
 
             let warning = format!("{}: {}", addr.host, error.message);
-            found.seeds.warnings.push(warning);
-            if !error.is_absence {
-                found.mark_unresolved();
+            found.warnings.push(warning);
+            if error.kind != FailureKind::Absent {
+                found.coverage = Coverage::Unresolved;
             }
         }
 
-        if found.seeds.addrs.is_empty() {
-            return Err(LookupError {
-                is_absence: found.coverage == Coverage::Complete,
-                ..found.seeds.warnings.join("; ").into()
-            });
+        if found.addrs.is_empty() {
+            let is_absence = found.coverage == Coverage::Complete;
+            return Err(Failure::of_names(found.warnings.join("; "), is_absence));
         }
         Ok(found)
     }
@@ -141,13 +140,11 @@ impl HostNameResolver {
     }
 }
 
-async fn lookup(host: &Host, port: u16) -> Result<Vec<SocketAddr>, LookupError> {
+async fn lookup(host: &Host, port: u16) -> Result<Vec<SocketAddr>, Failure> {
     let ips = host.lookup().await.map_err(|error| {
         let message = format!("the name cannot be looked up: {error}");
-        LookupError {
-            is_absence: ABSENCE_MESSAGES.iter().any(|text| message.ends_with(text)),
-            ..message.into()
-        }
+        let is_absence = ABSENCE_MESSAGES.iter().any(|text| message.ends_with(text));
+        Failure::of_names(message, is_absence)
     })?;
     if ips.is_empty() {
         return Err("the name has no address".to_owned().into());
@@ -177,9 +174,7 @@ mod tests {
         // A label has at most 63 characters, so this lookup fails without a DNS query.
         let overlong = "a".repeat(64);
 
-        let Lookup {
-            seeds, coverage, ..
-        } = HostNameResolver::new(DEFAULT_PORT)
+        let seeds = HostNameResolver::new(DEFAULT_PORT)
             .look_up(&[
                 unvalidated_address(&overlong),
                 "10.0.0.1:2".parse().unwrap(),
@@ -187,7 +182,7 @@ mod tests {
             .await
             .unwrap();
 
-        assert_eq!(coverage, Coverage::Complete, "no such name exists");
+        assert_eq!(seeds.coverage, Coverage::Complete, "no such name exists");
         assert_eq!(seeds.addrs, ["10.0.0.1:2".parse().unwrap()]);
         let [warning] = seeds.warnings.as_slice() else {
             panic!("{seeds:?}")
@@ -209,7 +204,7 @@ mod tests {
             .await
             .unwrap_err();
 
-        assert!(error.is_absence);
+        assert_eq!(error.kind, FailureKind::Absent);
         let error = error.message;
         for name in [first, second] {
             let failure = format!("{name}: the name cannot be looked up: ");

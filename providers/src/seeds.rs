@@ -1,9 +1,9 @@
-//! The public results of a poll: its seeds, or its error.
+//! The results of a poll: its seeds, or its error.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
 /// The result of a successful poll.
@@ -18,6 +18,25 @@ pub struct Seeds {
     pub warnings: Vec<String>,
     /// The cloud instance behind each address, if the provider has that information.
     pub instances: BTreeMap<SocketAddr, Instance>,
+    /// How much of its source the poll has read, and so whether a missing address is evidence that its host is gone.
+    pub coverage: Coverage,
+    /// When the running instance at each address was launched, if the cloud says so.
+    pub launched: BTreeMap<SocketAddr, SystemTime>,
+    /// True if a query for IPv6 addresses has failed. That reduces the coverage only for a caller that can reach them.
+    pub lacks_ipv6: bool,
+}
+
+/// How much of its source a poll has read, from best to worst.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Coverage {
+    /// All of it. A name that does not exist has been read too.
+    #[default]
+    Complete,
+    /// Some entries could not be resolved to addresses, which may never change.
+    Unresolved,
+    /// The source has an outage that hides some of its hosts. Such a list serves to join a cluster, but does not show
+    /// that none exists.
+    Outage,
 }
 
 /// A cloud machine, as reported by its provider.
@@ -32,10 +51,6 @@ pub struct Instance {
 }
 
 impl Seeds {
-    /// The start of a warning that an outage hides part of the source. Such a list serves to join a cluster, but does
-    /// not show that none exists.
-    pub const PARTIAL: &str = "the list is partial";
-
     /// Appends the addresses that are not listed yet.
     pub fn extend(&mut self, addrs: impl IntoIterator<Item = SocketAddr>) {
         let mut listed: BTreeSet<_> = self.addrs.iter().copied().collect();
@@ -53,6 +68,8 @@ impl Seeds {
 pub enum FailureKind {
     /// The source did not respond, or its response was invalid. Retry with backoff.
     Unavailable,
+    /// The name servers have confirmed that none of the names has an address. Retry with backoff.
+    Absent,
     /// The source is rate limiting requests. Reduce the poll rate immediately.
     Throttled,
     /// The source rejected the request, or the configuration is unusable. The failure lasts until an operator fixes it.

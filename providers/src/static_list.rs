@@ -12,8 +12,7 @@ use async_trait::async_trait;
 
 use crate::{
     address::{self, Address, AddressFault, Host},
-    discover::{Cadence, Discover},
-    lookup::{ListKind, Lookup, LookupError, to_public},
+    discover::{Cadence, Discover, ListKind},
     registration::{Registration, Source},
     resolve_hosts::HostNameResolver,
     seeds::{DiscoverError, Seeds},
@@ -193,11 +192,8 @@ struct Provider {
 #[async_trait]
 impl Discover for Provider {
     async fn discover(&self) -> Result<Seeds, DiscoverError> {
-        to_public(NAME, self.look_up_seeds().await)
-    }
-
-    async fn look_up_seeds(&self) -> Result<Lookup, LookupError> {
-        self.resolver.look_up(&self.list.0).await
+        let found = self.resolver.look_up(&self.list.0).await;
+        found.map_err(|failure| failure.in_provider(NAME))
     }
 
     fn list_kind(&self) -> ListKind {

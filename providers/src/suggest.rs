@@ -33,7 +33,6 @@ pub fn nearest<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> Opti
 
 /// Like [`nearest`], but only for a typo or an abbreviation. Among many settings, some name resembles almost any word,
 /// as `profile` does `role`.
-#[doc(hidden)]
 #[must_use]
 pub fn misspelling_of<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let word = normalize(word);

@@ -14,6 +14,8 @@ use std::{
     time::Duration,
 };
 
+use encoding_rs::UTF_8;
+
 /// Size limit of a file with keys, a token or a password. Eight keys take 360 bytes; the rest is room for comments.
 pub const SECRET_LIMIT: usize = 64 << 10;
 
@@ -53,7 +55,6 @@ pub fn read_pem(path: &Path) -> io::Result<String> {
 }
 
 /// Decodes PEM as [`read_pem`] does.
-#[doc(hidden)]
 pub fn decode_pem(bytes: &[u8]) -> io::Result<String> {
     // Text between the sections may be in any encoding, and the PEM parser rejects damaged base64.
     let text = decode_lossy(bytes, |_| true).ok();
@@ -143,7 +144,7 @@ pub fn require_regular(metadata: &Metadata) -> io::Result<()> {
     ))
 }
 
-/// Decodes UTF-8 or UTF-16. The result has `\n` line endings and no byte order marks.
+/// Decodes UTF-8, or UTF-16 with a byte order mark. The result has `\n` line endings and no byte order marks.
 ///
 /// ```
 /// assert_eq!(chronik_providers::text::decode(b"\xef\xbb\xbfa\r\nb\r")?, "a\nb\n");
@@ -166,31 +167,28 @@ pub fn decode_commented(bytes: &[u8]) -> io::Result<String> {
 
 /// Implements [`decode`]. In the lines that `may_be_invalid` accepts, invalid UTF-8 is replaced instead of rejected.
 fn decode_lossy(bytes: &[u8], may_be_invalid: fn(&str) -> bool) -> io::Result<String> {
-    let converted = from_utf16(bytes)?;
-    let mut rest = converted.as_ref().map_or(bytes, String::as_bytes);
+    // Only a byte order mark selects UTF-16. Invalid bytes become U+FFFD.
+    let (decoded, encoding, has_invalid_bytes) = UTF_8.decode(bytes);
+    let mut rest = &*decoded;
 
     let mut text = String::with_capacity(rest.len());
     let mut number = 0;
     while !rest.is_empty() {
         number += 1;
-        let line_length = rest
-            .iter()
-            .position(|byte| matches!(byte, b'\n' | b'\r'))
-            .unwrap_or(rest.len());
-        let (raw_line, after_line) = rest.split_at(line_length);
-        if raw_line.contains(&0) {
-            let problem =
-                format!("line {number} has a NUL byte, so it is binary or not all UTF-8 text");
-            return Err(invalid(problem));
-        }
-
-        // The text is copied only if invalid bytes had to be replaced.
-        let decoded = String::from_utf8_lossy(raw_line);
-        let is_invalid = matches!(decoded, Cow::Owned(_));
+        let (line, after_line) = rest.split_at(rest.find(['\n', '\r']).unwrap_or(rest.len()));
         // Concatenated files have a mark at the start of each part.
-        let line = decoded.trim_start_matches(BOM);
+        let line = line.trim_start_matches(BOM);
+        if line.contains('\0') {
+            return Err(invalid(format!(
+                "line {number} has a NUL byte, so it is binary, UTF-32, or UTF-16 without a byte order mark; save it as UTF-8"
+            )));
+        }
+        let is_invalid = has_invalid_bytes && line.contains(char::REPLACEMENT_CHARACTER);
         if is_invalid && !may_be_invalid(line) {
-            let problem = format!("line {number} is not valid UTF-8; save it as UTF-8");
+            let problem = format!(
+                "line {number} is not valid {}; save it as UTF-8",
+                encoding.name()
+            );
             return Err(invalid(problem));
         }
 
@@ -203,35 +201,14 @@ fn decode_lossy(bytes: &[u8], may_be_invalid: fn(&str) -> bool) -> io::Result<St
     Ok(text)
 }
 
-/// Removes the line ending that `bytes` begins with, unless it is empty.
-fn skip_line_ending(bytes: &[u8]) -> &[u8] {
-    match bytes {
-        // The first form is CRLF that was converted to CRLF again.
-        [b'\r', b'\r', b'\n', rest @ ..] | [b'\r', b'\n', rest @ ..] | [_, rest @ ..] => rest,
-        [] => bytes,
-    }
-}
-
-/// Decodes UTF-16, which is recognised by its byte order mark or by two leading ASCII characters. `None` for anything
-/// else.
-fn from_utf16(bytes: &[u8]) -> io::Result<Option<String>> {
-    let to_code_unit = match bytes {
-        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => {
-            return Err(invalid("it is encoded as UTF-32; save it as UTF-8"));
-        }
-        [0xff, 0xfe, ..] | [1..=127, 0, 1..=127, 0, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] | [0, 1..=127, 0, 1..=127, ..] => u16::from_be_bytes,
-        _ => return Ok(None),
-    };
-
-    let (pairs, leftover) = bytes.as_chunks();
-    let code_units = pairs.iter().copied().map(to_code_unit);
-    match char::decode_utf16(code_units).collect::<Result<String, _>>() {
-        Ok(text) if leftover.is_empty() => Ok(Some(text)),
-        _ => Err(invalid(
-            "it begins as UTF-16 but is not valid UTF-16; save it as UTF-8",
-        )),
-    }
+/// Removes the line ending that `text` begins with, unless it is empty.
+fn skip_line_ending(text: &str) -> &str {
+    // The first form is CRLF that was converted to CRLF again.
+    let endings = ["\r\r\n", "\r\n", "\r", "\n"];
+    endings
+        .into_iter()
+        .find_map(|ending| text.strip_prefix(ending))
+        .unwrap_or(text)
 }
 
 fn invalid(problem: impl Into<String>) -> io::Error {
@@ -277,14 +254,14 @@ mod tests {
             "ab\r\rü 🔑\r",
             "ab\r\r\n\n\u{feff}ü 🔑\r\n",
         ] {
-            for text in [variant.to_owned(), format!("{BOM}{variant}")] {
-                for bytes in [
-                    utf16(&text, u16::to_le_bytes),
-                    utf16(&text, u16::to_be_bytes),
-                    text.into(),
-                ] {
-                    assert_eq!(decode(&bytes).unwrap(), "ab\n\nü 🔑\n", "{bytes:?}");
-                }
+            let marked = format!("{BOM}{variant}");
+            for bytes in [
+                utf16(&marked, u16::to_le_bytes),
+                utf16(&marked, u16::to_be_bytes),
+                marked.into(),
+                variant.into(),
+            ] {
+                assert_eq!(decode(&bytes).unwrap(), "ab\n\nü 🔑\n", "{bytes:?}");
             }
         }
     }
@@ -300,6 +277,7 @@ mod tests {
             (&b"a\r\nb\xe4"[..], "line 2 is not valid UTF-8"),
             (b"#\xe4", "line 1 is not valid UTF-8"),
             (b"abc\nd\0e\0", "line 2 has a NUL byte"),
+            (b"a\0b\0", "UTF-16 without a byte order mark"),
             // After a byte order mark: UTF-32, UTF-16 of odd length, and UTF-16 with an unpaired surrogate.
             (b"\xff\xfe\0\0a\0\0\0", "UTF-32"),
             (b"\xff\xfea\0b", "not valid UTF-16"),

@@ -11,10 +11,9 @@ use async_trait::async_trait;
 use tokio::time::timeout;
 
 use crate::{
-    discover::{Cadence, Discover, InstanceState, Presence},
-    lookup::{ListKind, Lookup, LookupError, to_public},
+    discover::{Cadence, Discover, InstanceState, ListKind, Presence},
     sanitize::one_line,
-    seeds::{DiscoverError, FailureKind, Seeds},
+    seeds::{Coverage, DiscoverError, FailureKind, Seeds},
 };
 
 /// Timeout for any poll. It exceeds the longest timeout that a provider applies itself: 10 s for a command plus 16 s to
@@ -103,21 +102,11 @@ impl ValidatingProvider {
     /// Applies the timeout to a poll, and filters its result.
     async fn validate(
         &self,
-        poll: impl Future<Output = Result<Lookup, LookupError>>,
-    ) -> Result<Lookup, LookupError> {
-        let result = self.limit(async { Ok(poll.await) }).await?;
-        let mut lookup = result.map_err(|error| error.map_message(truncate_message))?;
-
-        let listed = lookup.seeds.addrs.len();
-        lookup.seeds =
-            check(lookup.seeds, self.reach).map_err(|problem| truncate_message(&problem))?;
-
-        let is_truncated = listed > MAX_ADDRS && lookup.seeds.addrs.len() == MAX_ADDRS;
-        let misses_ipv6 = lookup.lacks_ipv6 && self.reach != Reach::V4;
-        if is_truncated || misses_ipv6 {
-            lookup.mark_unresolved();
-        }
-        Ok(lookup)
+        poll: impl Future<Output = Result<Seeds, DiscoverError>>,
+    ) -> Result<Seeds, DiscoverError> {
+        let polled = self.limit(poll).await?;
+        check(polled, self.reach)
+            .map_err(|problem| self.failure(FailureKind::Unavailable, &problem))
     }
 
     /// Applies the timeout to a request, and limits the length of its error.
@@ -136,14 +125,10 @@ impl ValidatingProvider {
 #[async_trait]
 impl Discover for ValidatingProvider {
     async fn discover(&self) -> Result<Seeds, DiscoverError> {
-        to_public(self.name, self.look_up_seeds().await)
+        self.validate(self.provider.discover()).await
     }
 
-    async fn look_up_seeds(&self) -> Result<Lookup, LookupError> {
-        self.validate(self.provider.look_up_seeds()).await
-    }
-
-    async fn refresh(&self) -> Result<Lookup, LookupError> {
+    async fn refresh(&self) -> Result<Seeds, DiscoverError> {
         self.validate(self.provider.refresh()).await
     }
 
@@ -213,6 +198,9 @@ fn check(seeds: Seeds, reach: Reach) -> Result<Seeds, String> {
         valid_for,
         mut warnings,
         instances,
+        mut coverage,
+        launched,
+        lacks_ipv6,
     } = seeds;
     let listed = addrs.len();
 
@@ -242,6 +230,10 @@ fn check(seeds: Seeds, reach: Reach) -> Result<Seeds, String> {
             "{count} addresses: only the first {MAX_ADDRS} are used"
         ));
         usable.truncate(MAX_ADDRS);
+        coverage = coverage.max(Coverage::Unresolved);
+    }
+    if lacks_ipv6 && reach != Reach::V4 {
+        coverage = coverage.max(Coverage::Unresolved);
     }
     limit_warnings(&mut warnings);
 
@@ -271,6 +263,9 @@ fn check(seeds: Seeds, reach: Reach) -> Result<Seeds, String> {
         valid_for,
         warnings,
         instances,
+        coverage,
+        launched,
+        lacks_ipv6,
     })
 }
 
@@ -329,7 +324,6 @@ fn truncate_message(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lookup::Coverage;
 
     fn seeds(addrs: &[&str]) -> Seeds {
         let addrs = addrs.iter().map(|addr| addr.parse().unwrap()).collect();
@@ -514,15 +508,11 @@ mod tests {
     }
 
     /// A provider that returns this result, and overrides every default about its instances.
-    struct CloudProvider(Lookup);
+    struct CloudProvider(Seeds);
 
     #[async_trait]
     impl Discover for CloudProvider {
         async fn discover(&self) -> Result<Seeds, DiscoverError> {
-            Ok(self.0.seeds.clone())
-        }
-
-        async fn look_up_seeds(&self) -> Result<Lookup, LookupError> {
             Ok(self.0.clone())
         }
 
@@ -568,7 +558,7 @@ mod tests {
         }
     }
 
-    fn validating(lookup: Lookup, reach: Reach) -> ValidatingProvider {
+    fn validating(lookup: Seeds, reach: Reach) -> ValidatingProvider {
         ValidatingProvider {
             name: "cloud",
             provider: Box::new(CloudProvider(lookup)),
@@ -579,7 +569,7 @@ mod tests {
 
     #[tokio::test]
     async fn answers_about_instances_are_passed_on() {
-        let checked = validating(Lookup::default(), Reach::All);
+        let checked = validating(Seeds::default(), Reach::All);
         let id = "i-1".to_owned();
         let ids = [id.clone()];
 
@@ -605,29 +595,29 @@ mod tests {
             (1, 0, true, Reach::All, Coverage::Unresolved, 0),
             (1, 0, true, Reach::V4, Coverage::Complete, 0),
         ] {
-            let mut polled = Lookup {
+            let mut polled = Seeds {
                 lacks_ipv6,
-                ..Lookup::default()
+                ..Seeds::default()
             };
             let ports = (1..).take(distinct).chain(vec![1; duplicates]);
-            polled.seeds.addrs = ports.map(|port| ([10, 0, 0, 1], port).into()).collect();
+            polled.addrs = ports.map(|port| ([10, 0, 0, 1], port).into()).collect();
 
             let lookup = validating(polled, reach).refresh().await.unwrap();
 
             let case = format!("{distinct}, {duplicates}, {lacks_ipv6}, {reach:?}");
             assert_eq!(lookup.coverage, coverage, "{case}");
-            assert_eq!(lookup.seeds.warnings.len(), warnings, "{case}");
+            assert_eq!(lookup.warnings.len(), warnings, "{case}");
         }
     }
 
     #[tokio::test]
     async fn inventory_fails_if_any_address_is_dropped_with_a_warning() {
         let valid = seeds(&["10.0.0.1:1"]);
-        let checked = validating(Lookup::complete(valid.clone()), Reach::All);
+        let checked = validating(valid.clone(), Reach::All);
         assert_eq!(checked.inventory().await, Ok(valid));
 
         let with_invalid = seeds(&["10.0.0.1:1", "10.0.0.2:0"]);
-        let checked = validating(Lookup::complete(with_invalid), Reach::All);
+        let checked = validating(with_invalid, Reach::All);
         assert_eq!(
             checked.inventory().await.unwrap_err().message,
             "the list may be incomplete: 10.0.0.2:0 has the invalid port 0: ignored"

@@ -1,10 +1,7 @@
 //! Tests every known failure of an EC2 endpoint: the error message, the number of attempts, the failure kind, and
 //! recovery on the next valid response.
 
-use chronik_providers::{
-    Discover, DiscoverError, FailureKind, Seeds, Spec,
-    lookup::{Coverage, Lookup},
-};
+use chronik_providers::{Coverage, Discover, DiscoverError, FailureKind, Seeds, Spec};
 
 use crate::{
     aws::{ONE_INSTANCE, REGION_AND_CREDENTIALS},
@@ -351,12 +348,13 @@ async fn cycle_of_page_tokens_is_partial_despite_many_warnings() {
         Reply::Response(200, "", body)
     });
 
-    let Lookup {
-        seeds, coverage, ..
-    } = provider(&ec2.url()).look_up_seeds().await.unwrap();
+    let seeds = provider(&ec2.url()).discover().await.unwrap();
 
-    assert_eq!(coverage, Coverage::Outage);
+    assert_eq!(seeds.coverage, Coverage::Outage);
     assert_eq!(seeds.addrs, ["10.0.0.1:7946".parse().unwrap()]);
-    assert!(seeds.warnings[0].starts_with(Seeds::PARTIAL), "{seeds:?}");
+    assert!(
+        seeds.warnings[0].starts_with("the list is partial"),
+        "{seeds:?}"
+    );
     assert_eq!(ec2.requests(), tokens_until_first_repeat.len());
 }

@@ -5,7 +5,7 @@ mod libc_comparison;
 
 use std::time::Duration;
 
-use chronik_providers::{DiscoverError, FailureKind, Reach, Seeds, Spec, lookup::Coverage};
+use chronik_providers::{Coverage, DiscoverError, FailureKind, Reach, Seeds, Spec};
 
 use crate::{
     fault_name_server::FaultNameServer,
@@ -531,7 +531,7 @@ async fn failed_query_is_never_taken_for_absence() {
     let look_up = async |name, reach| {
         let spec = Spec::parse(&server.spec(name)).unwrap();
         let provider = spec.connect_within(reach, 7946).unwrap();
-        provider.look_up_seeds().await
+        provider.discover().await
     };
 
     for (name, is_absence) in [
@@ -541,7 +541,7 @@ async fn failed_query_is_never_taken_for_absence() {
         ("refused", false),
     ] {
         let error = look_up(name, Reach::All).await.unwrap_err();
-        assert_eq!(error.is_absence, is_absence, "{name}");
+        assert_eq!(error.kind == FailureKind::Absent, is_absence, "{name}");
     }
 
     // `halffail` has an A record, and its AAAA query fails. One target of `_mixed` does not resolve.

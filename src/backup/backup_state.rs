@@ -21,6 +21,7 @@ use crate::Backup;
 /// What this agent last saw of the backups.
 #[derive(Debug, Clone, Default)]
 pub struct Listing {
+    /// The backups that the store lists.
     pub backups: Vec<Backup>,
     /// True if the store failed its last upload.
     pub is_refusing: bool,
@@ -179,6 +180,7 @@ fn format_time(unix_ms: u64) -> String {
     format!("{:.0}", timestamp(unix_ms))
 }
 
+/// Converts milliseconds since the Unix epoch to a timestamp.
 pub fn timestamp(unix_ms: u64) -> jiff::Timestamp {
     (UNIX_EPOCH + Duration::from_millis(unix_ms))
         .try_into()

@@ -280,7 +280,6 @@ impl Drop for FileWriter {
 }
 
 /// Streams a file from its current position.
-#[doc(hidden)]
 pub fn read_file(file: File) -> BoxStream<'static, io::Result<Bytes>> {
     stream::try_unfold(file, |file| async {
         spawn_blocking(|| read_chunk(file)).await?

@@ -12,8 +12,8 @@ use super::{
 #[cfg(feature = "backup")]
 use super::{codec, keys};
 
+/// Where the keys that encrypt backups are read from.
 #[derive(Clone, Default)]
-#[doc(hidden)]
 pub struct KeyFile {
     path: Option<(PathBuf, AllowedOwner)>,
     /// The keys of a file that has been read already, and may be a pipe.
@@ -39,6 +39,7 @@ pub(super) enum Direction {
 }
 
 impl KeyFile {
+    /// Creates the source for an agent's `--backup-key-file`.
     pub fn of_agent(path: Option<PathBuf>) -> Self {
         Self {
             path: path.map(|path| (path, AllowedOwner::CurrentUserOrRoot)),
@@ -148,6 +149,7 @@ impl KeyFile {
     const UNSUPPORTED: &str =
         "compressed and encrypted backups need a build with the `backup` feature";
 
+    /// Returns the ids of the keys.
     pub fn ids(&self) -> std::future::Ready<Result<Vec<String>, String>> {
         std::future::ready(if self.path.is_none() {
             Ok(Vec::new())

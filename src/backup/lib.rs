@@ -6,7 +6,6 @@
 //! internal to `chronik-agent`, and may change in any release.
 
 mod backend;
-#[doc(hidden)]
 pub mod backup_state;
 #[cfg(feature = "backup")]
 mod bucket;
@@ -20,13 +19,11 @@ mod deletion_command;
 mod directory;
 mod key_file;
 #[cfg(feature = "backup")]
-#[doc(hidden)]
 pub mod keys;
 mod layout;
 mod manifest;
 mod read_only;
 mod retention;
-#[doc(hidden)]
 pub mod source;
 mod spool;
 #[cfg(test)]
@@ -57,7 +54,6 @@ use self::{
     layout::{BackupKey, BackupObjects, Format, Kind},
     url::Location,
 };
-#[doc(hidden)]
 pub use self::{
     directory::read_file,
     key_file::KeyFile,
@@ -78,7 +74,6 @@ const MAX_RETAINED: usize = 8;
 /// A failed operation, as one line with the URL, the cause and the fix.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-#[doc(hidden)]
 pub struct StoreError(String);
 
 impl From<StoreError> for String {
@@ -89,7 +84,6 @@ impl From<StoreError> for String {
 
 /// The part of a store that belongs to one cluster name. Clones share their connections and their cache.
 #[derive(Debug, Clone)]
-#[doc(hidden)]
 pub struct BackupStore {
     url: Arc<StoreUrl>,
     folder: Arc<str>,
@@ -118,10 +112,12 @@ impl BackupStore {
         Self::in_folder(url, &layout::cluster_folder(cluster))
     }
 
+    /// Sets the keys that encrypt and decrypt backups.
     pub fn with_keys(self, keys: KeyFile) -> Self {
         Self { keys, ..self }
     }
 
+    /// Returns the keys that encrypt and decrypt backups.
     pub fn keys(&self) -> &KeyFile {
         &self.keys
     }
@@ -637,7 +633,6 @@ fn latest<'a>(record: &ClusterRecord, backups: &'a [Backup]) -> Option<&'a Backu
 
 /// Serializes a record for the store, with the version that its encoding requires. Only the store gets that version,
 /// because after a rollback, release 0.3.0 must still obey the copy in the state directory.
-#[doc(hidden)]
 pub fn format_record(record: ClusterRecord) -> Bytes {
     let stored = ClusterRecord {
         version: layout::version(&record.encoding),

@@ -11,10 +11,12 @@ use super::layout::{self, BackupKey, BackupObjects, Format, Kind};
 
 /// Where and when a snapshot was taken.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct BackupOrigin {
+    /// The cluster whose data the backup holds.
     pub cluster_id: ClusterId,
+    /// The name of the host that took the backup.
     pub node: String,
+    /// The time of the backup, in milliseconds since the Unix epoch.
     pub unix_ms: u64,
     /// The server's applied index.
     pub index: Option<u64>,
@@ -32,18 +34,22 @@ pub struct BackupOrigin {
 
 /// A backup whose upload has finished.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct Backup {
+    /// The backup's id in the store.
     pub id: String,
     /// Rises within a cluster id, whatever the clocks do.
     pub number: u64,
+    /// Where and when the backup was taken.
     pub origin: BackupOrigin,
+    /// Whether the stored object is compressed or encrypted.
     pub encoding: Encoding,
+    /// The size of the stored object.
     pub stored_bytes: u64,
     /// The size and the hash are those of the snapshot as the server produced it.
     pub bytes: u64,
     /// In hexadecimal. Empty if the manifest is invalid.
     pub sha256: String,
+    /// True if the backup has failed a verification.
     pub is_corrupt: bool,
 }
 
@@ -72,7 +78,6 @@ struct Manifest {
 }
 
 /// Describes the backups that can be restored.
-#[doc(hidden)]
 pub fn intact(backups: &[Backup]) -> Vec<StoredBackup> {
     backups
         .iter()
@@ -82,6 +87,7 @@ pub fn intact(backups: &[Backup]) -> Vec<StoredBackup> {
 }
 
 impl BackupOrigin {
+    /// Describes a backup that `node` takes at `unix_ms`.
     pub fn new(cluster_id: ClusterId, node: &NodeName, unix_ms: u64) -> Self {
         Self {
             cluster_id,

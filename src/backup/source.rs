@@ -33,6 +33,7 @@ pub struct RestoreSource(StoreUrl);
 pub struct OpenedSource {
     /// A phrase such as "the backup ID in URL".
     pub description: String,
+    /// The size of the snapshot.
     pub bytes: u64,
     /// The time at which a backup was taken, or a plain snapshot was last modified.
     pub unix_ms: u64,

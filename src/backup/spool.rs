@@ -44,7 +44,6 @@ const MAX_TMPFS_BYTES: u64 = 96 << 20;
 /// Reads `data` at once, even while the result is not polled, and keeps the backlog in an unlinked file in `dir`. The
 /// result fails if `data` does, if the file cannot be synced or read back, or if the result is read slowly and the file
 /// cannot grow. Dropping it drops `data`.
-#[doc(hidden)]
 pub fn spool(
     data: BoxStream<'static, io::Result<Bytes>>,
     dir: &Path,

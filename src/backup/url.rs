@@ -12,7 +12,6 @@ const NO_CREDENTIALS: &str =
 
 /// The address of a store. It never holds a secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct StoreUrl {
     text: String,
     location: Location,

@@ -59,7 +59,6 @@ use storage::outbox::Outbox;
 use timers::BootstrapTimers;
 
 pub(crate) use self::decision::successors::Successors;
-pub use crate::compat::bootstrap::*;
 pub use cluster::founder_expectation::{
     FounderExpectation, InvalidFounderCount, MOST_FOUNDERS, NamedFounders,
 };
@@ -72,16 +71,13 @@ pub use decision::instruction::{Conflict, Decision, Group, LocalServerRole};
 pub use decision::reason::list_format::{
     DisplayList, ElectorateSummary, Founders, OtherExpect, Silence, SilentAddr, UnmatchedVoters,
 };
-pub use decision::reason::{
-    Reason, ReasonEntry,
-    wait_cause::{TypedReason, WaitCause},
-};
+pub use decision::reason::{Reason, ReasonEntry, wait_cause::WaitCause};
 pub use decision::recovery::{CancelRefused, RecoveryRequest};
 pub use message::{
     Accept, AcceptedBefore, Body, EmptyDataProbe, Message, Nack, Outgoing, Prepare, Promise,
     Refusal, ReplicatedStateResponse,
 };
-pub use operator::author::{Author, AuthorName};
+pub use operator::author::{Author, AuthorName, RECOVERY_AUTHOR};
 pub use operator::directive::{
     Directive, DirectiveAction, DirectiveId, DirectiveSummary, GoneTarget,
 };
@@ -106,10 +102,6 @@ pub use storage::record::{AcceptedProposal, BootstrapRecord, NodeRecord, PerClus
 pub use storage::start_history::{BootstrapRecipient, LastStart, StartHistory};
 pub(crate) use storage::start_history::{ServerUse, is_further};
 pub(crate) use timers::pull_spread;
-
-/// The name under which a recovery abandons the old cluster in gossip.
-#[doc(hidden)]
-pub const RECOVERY_AUTHOR: &str = "recovery";
 
 /// The bootstrap state machine of one agent.
 ///
@@ -141,7 +133,7 @@ pub struct Bootstrap {
     /// Reasons why the cluster has not been bootstrapped yet. Empty once a cluster is known.
     wait_reasons: Vec<Reason>,
     /// A reason from the backup store to start no ballot, to cast no vote in a peer's, and not to start the server.
-    hold: Option<TypedReason>,
+    hold: Option<Reason>,
     /// The latest decision for the local server, with its cluster and warnings.
     outcome: DecisionOutcome,
 }
@@ -307,8 +299,7 @@ impl Bootstrap {
     }
 
     /// Sets or clears a reason to start no ballot, to cast no vote in a peer's, and not to start the local server.
-    #[doc(hidden)]
-    pub fn set_hold(&mut self, hold: Option<TypedReason>, now: Instant) {
+    pub fn set_hold(&mut self, hold: Option<Reason>, now: Instant) {
         if self.hold != hold {
             self.hold = hold;
             self.finish_input(now);
@@ -316,14 +307,12 @@ impl Bootstrap {
     }
 
     /// Returns the cluster in which the local server was last started.
-    #[doc(hidden)]
     pub fn started_cluster(&self) -> Option<ClusterId> {
         self.paxos.record().started_cluster()
     }
 
     /// Returns the branch of the cluster's history that the local data is on, if it is or was a voter's. A recovery
     /// that keeps the cluster id begins a new branch, and uses the log indexes of the abandoned one again.
-    #[doc(hidden)]
     pub fn branch(&self) -> Option<u64> {
         let record = self.paxos.record();
         let cluster = self.cluster()?;
@@ -349,7 +338,7 @@ impl Bootstrap {
     /// Records that the persistent state is unreadable or untrusted ([`Reason::Fault`] or [`Reason::OldRecord`]). From
     /// then on this agent does not vote, save its record or tell the server to bootstrap.
     ///
-    /// [`Reason::NotAdmitted`] means that the state may be a copy, and keeps the server from starting at all.
+    /// A fault which says that the state may be a copy keeps the server from starting at all.
     pub fn handle_fault(&mut self, fault: Reason, now: Instant) {
         self.inputs.set_fault(fault);
         self.finish_input(now);
@@ -719,7 +708,6 @@ impl Bootstrap {
     }
 
     /// Returns true if the server may act on `decision` even if the record cannot be saved.
-    #[doc(hidden)]
     pub fn needs_no_write(&self, decision: &Decision) -> bool {
         storage::write_failure::allows(decision, self.outbox.record(), self.paxos.record())
     }

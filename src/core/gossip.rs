@@ -25,6 +25,8 @@ mod leave;
 mod member_query;
 mod members;
 mod net;
+#[cfg(test)]
+mod outdated_release_tests;
 mod output;
 mod read_only_context;
 mod settings;
@@ -64,16 +66,16 @@ use self::{
     read_only_context::gossip_context,
 };
 use crate::{
-    bootstrap::incompatible_peers::ProtocolCheckResults,
+    bootstrap::incompatible_peers::{PeerProtocolMismatch, ProtocolCheckResults},
     counters::Counters,
+    membership::Metadata,
     membership::{Member, MemberStatus, Membership, Reach},
     node::{Epoch, NodeId},
+    wire::ForeignSender,
     wire::{Gate, KeyChange, KeyState, Keyring},
 };
 
-#[doc(hidden)]
 pub use self::{identity::future_epoch_check::is_far_ahead, join::SeedListings};
-pub use crate::compat::gossip::*;
 
 /// The gossip state machine, which tracks cluster membership and detects failed members.
 ///
@@ -130,7 +132,6 @@ impl Gossip {
     /// attempt at once.
     pub fn set_seeds(&mut self, seeds: impl IntoIterator<Item = SocketAddr>, now: Instant) {
         let has_new_seed = self.parts.joining.set_seeds(seeds);
-        self.parts.joining.track_sole_seed(now);
 
         if has_new_seed && self.parts.swim.is_alone() {
             let mut out = Vec::new();
@@ -144,7 +145,6 @@ impl Gossip {
     }
 
     /// Records how current the seeds are. Call it before [`Self::set_seeds`]; without it, they never become outdated.
-    #[doc(hidden)]
     pub fn set_seed_listings(&mut self, listings: SeedListings, now: Instant) {
         let mut out = Vec::new();
         self.parts.joining.set_listings(listings, &mut out);
@@ -153,13 +153,11 @@ impl Gossip {
 
     /// Returns true if, since the last call, an unknown node has answered at a seed whose listing may be outdated. The
     /// caller should poll the providers again.
-    #[doc(hidden)]
     pub fn take_poll_request(&mut self) -> bool {
         self.parts.joining.introductions().take_poll_request()
     }
 
     /// Names the nodes that had the addresses in [`Settings::cached`]. Other nodes at those addresses are then ignored.
-    #[doc(hidden)]
     pub fn remember(
         &mut self,
         members: &BTreeMap<SocketAddr, NodeId>,
@@ -267,20 +265,23 @@ impl Gossip {
         self.parts.partition.set_voters(voters, required);
     }
 
-    /// Makes this node probe, gossip and keep departed members like release 0.4.0, for simulations of mixed versions.
+    /// Turns off sweeps, relays, the confirmation of failures and the digests in pings, as a mutant for simulations.
     #[cfg(feature = "simulation")]
-    #[doc(hidden)]
-    pub fn disable_sweeps_and_relays(&mut self) {
+    pub fn disable_sweeps(&mut self) {
         self.parts.detector.sweeps_mut().disable();
-        self.parts.members.retention().disable_bounds();
-        self.parts.local_key.agent_version = "0.4.0";
-        // The same metadata has fitted before.
-        _ = self.parts.write_metadata(self.parts.own_metadata().clone());
+    }
+
+    /// Makes this node's record name another release, for tests of its refusal.
+    #[cfg(test)]
+    pub(crate) fn claim_version(&mut self, version: &'static str) {
+        self.parts.local_key.agent_version = version;
+        self.parts
+            .write_metadata(self.parts.own_metadata().clone())
+            .unwrap();
     }
 
     /// Keeps this node at full speed when it lacks CPU time, as a mutant for simulations of overload.
     #[cfg(feature = "simulation")]
-    #[doc(hidden)]
     pub fn ignore_starvation(&mut self) {
         self.parts.timers.starvation().disable();
     }
@@ -370,13 +371,11 @@ impl Gossip {
 
     /// Returns true if the exchange continues with another dial. That dial should use the same connection, because the
     /// address may lead to several nodes.
-    #[doc(hidden)]
     pub fn is_exchange_pending(&self, exchange: ExchangeId) -> bool {
         self.parts.link.has_exchange(exchange)
     }
 
     /// Returns true if the peer whose request was handled last is expected to send another on the same connection.
-    #[doc(hidden)]
     pub fn expects_follow_up(&self) -> bool {
         self.parts.link.expects_follow_up()
     }
@@ -435,13 +434,11 @@ impl Gossip {
     }
 
     /// Returns the seeds at which an agent of this cluster has responded that advertises another address.
-    #[doc(hidden)]
     pub fn alias_seeds(&self) -> BTreeSet<SocketAddr> {
         self.parts.joining.alias_seeds()
     }
 
     /// Returns where probes and this node's own connections have come from.
-    #[doc(hidden)]
     pub fn callers(&self) -> &Callers {
         &self.callers
     }
@@ -455,10 +452,19 @@ impl Gossip {
         now: Instant,
     ) -> ProtocolCheckResults {
         let mut out = Vec::new();
-        let protocols =
+        let mut protocols =
             self.parts
                 .joining
                 .check_protocols(due, self.parts.swim.is_alone(), &mut out);
+
+        let members = &self.parts.members;
+        for peer in members.active() {
+            if members.runs_outdated_release(&peer.id) {
+                protocols
+                    .incompatible
+                    .insert(peer.addr(), PeerProtocolMismatch::Older);
+            }
+        }
         self.run_actions(out, now);
         protocols
     }
@@ -498,7 +504,6 @@ impl Gossip {
     }
 
     /// Returns true if `member` has answered at the address that it advertises. Without a key, an ack can be forged.
-    #[doc(hidden)]
     pub fn has_proven_address(&self, member: &Member) -> bool {
         let has_acked = matches!(member.reach, Some(Reach::Datagram | Reach::Stream));
         self.parts.link.is_validated(member.addr) || (has_acked && self.keyring().is_some())
@@ -506,12 +511,11 @@ impl Gossip {
 
     /// Returns true if a member's agent has been running although nothing reached it at its advertised address. That
     /// lasts until it answers there, or moves.
-    #[doc(hidden)]
     pub fn is_unreachable(&self, id: NodeId) -> bool {
         self.parts.detector.is_unreachable(&id)
     }
 
-    #[doc(hidden)]
+    /// Returns the latest period in which this node heard from nobody.
     pub fn last_silence(&self, now: Instant) -> Option<Silence> {
         let context = gossip_context!(self.parts, now);
         self.parts.detector.last_silence(&context)
@@ -528,7 +532,6 @@ impl Gossip {
     }
 
     /// Returns this node's start timestamp if a peer has refused it as too far in the future.
-    #[doc(hidden)]
     pub fn refused_epoch(&self) -> Option<Epoch> {
         self.parts.local_key.clock_refusals.own()
     }
@@ -553,7 +556,6 @@ impl Gossip {
     }
 
     /// Returns the number of entries in the tables that grow with the members, by which simulations measure memory.
-    #[doc(hidden)]
     pub fn stored_entries(&self) -> usize {
         self.parts.swim.states().count()
             + self.parts.members.stored_entries()
@@ -577,7 +579,6 @@ impl Gossip {
     }
 
     /// Returns the live members whose messages arrive, but that nothing reaches at their advertised address.
-    #[doc(hidden)]
     pub fn unreachable_members(&self) -> Vec<NodeId> {
         let is_active = |id: &NodeId| self.status(*id).is_some_and(MemberStatus::is_active);
         self.parts
@@ -605,13 +606,19 @@ impl Gossip {
             .map(|record| record.metadata())
     }
 
-    /// The version of a node's agent; `None` if it reports none, as 0.1.0 does.
+    /// The version of a node's agent; `None` if its record is missing or has no room for it.
     pub fn agent_version(&self, id: NodeId) -> Option<&Arc<str>> {
         self.parts.members.record(&id)?.agent_version()
     }
 
-    /// Returns a member's entry, or `None` if the node is unknown.
+    /// Returns a member's entry, or `None` if the node is unknown or runs a release that this agent refuses.
+    ///
+    /// An agent of 0.9.0 accepts such a node and relays its entry. The table keeps that entry, so that the digests
+    /// agree, but nothing else may read its tags.
     pub fn member(&self, id: NodeId) -> Option<Member> {
+        if self.parts.members.runs_outdated_release(&id) {
+            return None;
+        }
         let mut member = self.parts.members.describe(&id)?;
         self.refresh_contact(&mut member);
         Some(member)

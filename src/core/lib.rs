@@ -4,12 +4,10 @@
 //! The caller injects the clock and the random number generator, and passes bytes in and out. The crate has no access
 //! to an async runtime, sockets, files or file formats.
 
-pub mod admission;
 pub mod backoff;
 pub mod bootstrap;
-mod compat;
 pub mod counters;
-#[doc(hidden)]
+#[expect(missing_docs, reason = "internal; some names need no comment")]
 pub mod discovery;
 pub mod escape;
 #[cfg(any(test, fuzzing))]
@@ -19,28 +17,24 @@ pub mod gossip;
 pub mod machine;
 pub mod membership;
 pub mod membership_rpc;
-#[doc(hidden)]
 pub mod mode;
 pub mod node;
-#[doc(hidden)]
+#[expect(missing_docs, reason = "internal; some names need no comment")]
 pub mod poll_schedule;
-#[doc(hidden)]
+#[expect(missing_docs, reason = "internal; some names need no comment")]
 pub mod problem_code;
 pub mod quorum;
-#[doc(hidden)]
 pub mod server_version;
-#[doc(hidden)]
+#[expect(missing_docs, reason = "internal; some names need no comment")]
 pub mod shared_state;
 pub mod signing;
 #[cfg(test)]
 mod state_search;
 pub mod string_enum;
-#[doc(hidden)]
+#[expect(missing_docs, reason = "internal; some names need no comment")]
 pub mod succession;
-#[doc(hidden)]
+#[expect(missing_docs, reason = "internal; some names need no comment")]
 pub mod turn;
-#[doc(hidden)]
+#[expect(missing_docs, reason = "internal; some names need no comment")]
 pub mod view;
 pub mod wire;
-
-pub use crate::compat::root::*;

@@ -35,7 +35,6 @@ use self::{
     refresh_schedule::{RefreshReason, RefreshTracker},
     server_liveness::LocalServerTracker,
 };
-#[doc(hidden)]
 pub use self::{former_host::FormerHost, own_tags::LAST_ZONE_TAG};
 pub use self::{
     peer_view::{Seed, zone_of},
@@ -44,9 +43,8 @@ pub use self::{
 };
 use crate::{
     bootstrap::{
-        self, Author, Body, Bootstrap, Certificate, Cluster, Decision, ForgetRefused,
-        LastNodeGeneration, NodeRecord, Outgoing, Reason, Server, ServerId, ServerReport, Status,
-        UntrustedRecord,
+        self, Author, Bootstrap, Certificate, Cluster, Decision, ForgetRefused, LastNodeGeneration,
+        NodeRecord, Outgoing, Reason, Server, ServerId, ServerReport, Status, UntrustedRecord,
     },
     counters::Counters,
     discovery::{self, Discovery, ProviderSeeds},
@@ -263,7 +261,6 @@ impl Machine {
     }
 
     /// Replaces the state of all providers, given in the configured order. Call it before their first polls, and after each.
-    #[doc(hidden)]
     pub fn set_providers(&mut self, providers: &[Arc<ProviderSeeds>], now: Instant) {
         self.seeds.discovery.set_providers(providers, now);
 
@@ -282,13 +279,11 @@ impl Machine {
     }
 
     /// Returns the listed addresses, or `None` unless the last poll of every provider was complete.
-    #[doc(hidden)]
     pub fn complete_seeds(&self) -> Option<BTreeSet<SocketAddr>> {
         self.seeds.discovery.complete_seeds()
     }
 
     /// See [`Gossip::take_poll_request`].
-    #[doc(hidden)]
     pub fn take_poll_request(&mut self) -> bool {
         self.gossip.take_poll_request()
     }
@@ -301,7 +296,6 @@ impl Machine {
 
     /// Starts no ballot while the agent may be about to advertise a seed's address, because the cluster would record the
     /// present one. Other nodes choose founders among those that answer at their advertised address.
-    #[doc(hidden)]
     pub fn await_address(&mut self, is_pending: bool) {
         if self.seeds.is_address_pending != is_pending {
             self.seeds.is_address_pending = is_pending;
@@ -673,11 +667,6 @@ impl Machine {
         message: &bootstrap::Message,
         now: Instant,
     ) {
-        if matches!(message.body, Body::Known(_)) {
-            self.follower_summary
-                .record_push(self.bootstrap.knowledge(), now);
-        }
-
         let is_seed = self.membership.members.get(&from).is_some_and(|sender| {
             sender.status.is_active() && self.seeds.discovery.seeds().contains_key(&sender.addr)
         });
@@ -693,7 +682,6 @@ impl Machine {
 
     /// Lets this node take part in the succession of voters, continuing from the `stored` record. The caller must then
     /// store each record from [`Self::poll_succession_save`]. `seed` must be random.
-    #[doc(hidden)]
     pub fn start_succession(
         &mut self,
         participation: Participation,
@@ -707,31 +695,26 @@ impl Machine {
     }
 
     /// Sets or withdraws an operator's request to change the voters.
-    #[doc(hidden)]
     pub fn request_succession(&mut self, request: Option<SuccessionRequest>) {
         self.change_intent(|intent| intent.request = request);
     }
 
     /// Sets how long a voter must be down and unlisted before the agents replace it. With `None`, they replace none.
-    #[doc(hidden)]
     pub fn set_replace_after(&mut self, timeout: Option<Duration>) {
         self.change_intent(|intent| intent.replace_after = timeout);
     }
 
     /// Announces that this node will not return after its leave, or withdraws that.
-    #[doc(hidden)]
     pub fn set_retiring(&mut self, is_retiring: bool) {
         self.change_intent(|intent| intent.is_retiring = is_retiring);
     }
 
     /// Tells the succession whether maintenance mode is on, during which no voter is replaced automatically.
-    #[doc(hidden)]
     pub fn set_maintenance(&mut self, is_on: bool) {
         self.change_intent(|intent| intent.is_in_maintenance = is_on);
     }
 
     /// Announces that this node is about to leave, so that a waiting host takes its vote.
-    #[doc(hidden)]
     pub fn begin_handover(&mut self) {
         self.change_intent(|intent| intent.is_stopping = true);
     }
@@ -746,25 +729,21 @@ impl Machine {
     }
 
     /// Returns whose list of voters the quorum counts, and what is known about changes to it.
-    #[doc(hidden)]
     pub fn voter_list(&self) -> &VoterListReport {
         &self.voters.report
     }
 
     /// Returns what the succession needs to know from the platform before it can start a new voter list.
-    #[doc(hidden)]
     pub fn inventory_request(&self) -> Option<&InventoryRequest> {
         self.voters.succession.inventory_request()
     }
 
     /// Returns the record that must be stored before the succession can go on.
-    #[doc(hidden)]
     pub fn poll_succession_save(&self) -> Option<SuccessionRecord> {
         self.voters.succession.poll_save()
     }
 
     /// Confirms that `record` is on disk, and releases the messages that were waiting for it.
-    #[doc(hidden)]
     pub fn succession_saved(&mut self, record: SuccessionRecord, now: Instant) {
         self.voters.succession.saved(record, now);
         self.refresh_tracker.mark_outdated();
@@ -772,7 +751,6 @@ impl Machine {
     }
 
     /// Adds `base` to the indexes of the membership, the quorum and the bootstrap status.
-    #[doc(hidden)]
     pub fn offset_indexes(&mut self, base: u64) {
         self.gossip.offset_index(base);
         self.membership.index += base;
@@ -827,7 +805,6 @@ impl Machine {
     }
 
     /// Records that the epoch with which the machine was created is not on disk after all.
-    #[doc(hidden)]
     pub fn note_unsaved_epoch(&mut self) {
         self.epoch_state.begin(self.gossip.me().epoch());
     }
@@ -856,7 +833,6 @@ impl Machine {
     ///
     /// # Errors
     /// Fails if there is none, or if the local server has begun the new cluster.
-    #[doc(hidden)]
     pub fn cancel_recovery(
         &mut self,
         cause: &str,
@@ -868,7 +844,6 @@ impl Machine {
     }
 
     /// Returns the voters whose servers a recovery could leave running: those from before it, if one is pending.
-    #[doc(hidden)]
     pub fn voters_before_recovery(&self) -> Vec<bootstrap::Voter> {
         if self.pending_recovery().is_some() {
             return self.bootstrap.voters_before_recovery();
@@ -879,17 +854,18 @@ impl Machine {
             .unwrap_or_default()
     }
 
-    #[doc(hidden)]
+    /// Returns true if an operator has removed the node from the member list.
     pub fn is_forgotten(&self, id: NodeId) -> bool {
         self.bootstrap.has_forget_directive(id)
     }
 
-    #[doc(hidden)]
+    /// Returns true if a requested recovery is on hold, because a majority may be running again.
     pub fn is_recovery_held(&self) -> bool {
         self.bootstrap.is_recovery_held()
     }
 
-    #[doc(hidden)]
+    /// If a recovery has taken the local server's vote, returns the agent that it kept, and whether the local server's
+    /// last voter list included that one.
     pub fn dropped_by_recovery(&self) -> Option<(NodeId, bool)> {
         self.bootstrap.dropped_by_recovery()
     }

@@ -3,7 +3,6 @@
 mod coordinate;
 pub mod datacenter;
 pub mod former_id;
-#[doc(hidden)]
 pub mod held_back;
 mod metadata;
 mod reserved_tag;
@@ -21,7 +20,6 @@ use minicbor::{Decode, Encode};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-#[doc(hidden)]
 pub use self::reserved_tag::ReservedTag;
 pub use self::{
     coordinate::{Coordinate, DIMENSIONS, ImpossibleCoordinate, distance},
@@ -33,8 +31,6 @@ use crate::{
     node::{Epoch, NodeId, Role},
     string_enum::StringEnum,
 };
-
-pub use crate::compat::membership::*;
 
 /// A member's liveness status since its latest known start or rejoin.
 #[derive(

@@ -19,7 +19,6 @@ use std::{
 
 use rand::{RngExt as _, rngs::StdRng};
 
-#[doc(hidden)]
 pub use self::compat::ChangeTarget;
 pub use self::message::{
     AgentStatusReport, ChangeOperation, ChangeRequest, ChangeResponse, ChangeResult,
@@ -27,8 +26,6 @@ pub use self::message::{
 };
 use self::message::{MembershipRpcMessage, SurveyRequest, SurveyResponse};
 use crate::{bootstrap::AdmissionStatus, node::NodeId, shared_state::Replica};
-
-pub use crate::compat::membership_rpc::*;
 
 /// Delay before a status request is sent again to an agent that has not responded. TCP retransmits a lost segment after
 /// 200 ms.
@@ -166,7 +163,6 @@ impl MembershipRpc {
     }
 
     /// Returns this agent's copy of the state that travels with the surveys.
-    #[doc(hidden)]
     pub fn replica(&mut self) -> &mut Replica {
         &mut self.replica
     }
@@ -406,24 +402,14 @@ impl MembershipRpc {
         now: Instant,
     ) -> AgentStatusReport {
         let about = || request.about.iter().take(MOST).copied();
-        let mut report = AgentStatusReport {
+        AgentStatusReport {
             server: view.server,
             applied: self.applied,
             number: view.number,
             inactive: about().filter(|node| !(view.is_active)(*node)).collect(),
             ways: about().filter_map(view.way).collect(),
-            attachment: None,
-        };
-
-        // An agent of an earlier release neither sends nor reads the shared state, so it cannot learn that the local
-        // server is a lagging learner. It is then not told the applied index, on which it might promote that learner.
-        let has_shared_state = request.attachment.is_some();
-        if has_shared_state {
-            report.attachment = Some(self.replica.attachment_for(to, now));
-        } else if self.replica.withholds_index() {
-            report.applied = None;
+            attachment: Some(self.replica.attachment_for(to, now)),
         }
-        report
     }
 
     /// Records whether the response to a survey from `to` says that the local server has data.

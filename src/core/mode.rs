@@ -44,7 +44,9 @@ impl VoterSource {
 /// What one agent knows about servers. Every question of the form "is there no server?" is answered from this.
 #[derive(Debug, Clone, Copy)]
 pub struct ServerSigns<'a> {
+    /// The gossip members.
     pub membership: &'a Membership,
+    /// The bootstrap status of this agent.
     pub bootstrap: &'a Status,
     /// True if a driver follows the local server.
     pub has_driver: bool,

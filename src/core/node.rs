@@ -355,7 +355,6 @@ impl fmt::Display for Role {
 }
 
 /// Returns the ordinal of a StatefulSet's pod, or `None` if `pod` is not the name of one of its pods.
-#[doc(hidden)]
 pub fn pod_ordinal(pod: &str, statefulset: &str) -> Option<u32> {
     let digits = pod.strip_prefix(statefulset)?.strip_prefix('-')?;
     digits

@@ -72,6 +72,7 @@ impl Mismatch {
         Some(Self { server, cluster })
     }
 
+    /// Returns true if the server is ahead of the cluster, and false if it is behind.
     pub fn is_too_new(self) -> bool {
         self.server > self.cluster
     }

@@ -1,8 +1,9 @@
 //! The state that the agents' planners share: the verdict on the cluster, the history of its membership, and each
-//! host's own report. It travels in optional fields of the survey messages, which earlier releases skip.
+//! host's own report. It travels in the survey messages.
 
 pub mod comparison;
 pub mod history;
+mod repair_cause;
 pub mod server_start;
 pub mod verdict;
 
@@ -13,6 +14,7 @@ use std::{
 
 use minicbor::{Decode, Encode};
 
+pub use self::repair_cause::RepairCause;
 use self::{
     comparison::Comparison,
     history::History,
@@ -301,14 +303,6 @@ impl Replica {
         }
     }
 
-    /// Returns true if agents of earlier releases must not be told the applied index. They would promote a learner that
-    /// has stalled within 10% of the log.
-    pub(crate) fn withholds_index(&self) -> bool {
-        self.host
-            .server
-            .is_some_and(|server| server.is_lagging_learner)
-    }
-
     /// Returns the state to send to `peer`, without the verdict if it is the peer's own, or the history if the peer has it.
     pub(crate) fn attachment_for(&self, peer: NodeId, now: Instant) -> Box<Attachment> {
         let verdict = match &self.state.latest {
@@ -348,10 +342,7 @@ impl Replica {
             self.peer_digests.clear();
         }
 
-        // A peer that sends no state runs an earlier release, and has no use for the history. It is noted as already
-        // having this agent's, so that none is sent to it.
         let Some(sent) = sent else {
-            self.peer_digests.insert(from, self.state.history.digest());
             return;
         };
         self.peer_digests.insert(from, sent.history_digest);

@@ -430,5 +430,3 @@ impl<'de, T: Statement> Deserialize<'de> for Signed<T> {
 
 #[cfg(test)]
 mod tests;
-
-pub use crate::compat::signing::*;

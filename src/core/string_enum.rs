@@ -1,7 +1,5 @@
 //! Defines the trait for enums whose values each have a fixed name in flags, configuration and the API.
 
-pub use crate::compat::string_enum::*;
-
 /// An enum with a name and a description for each value, from which parsers, help texts and API responses are
 /// generated.
 pub trait StringEnum: Copy + 'static {

@@ -33,8 +33,6 @@ pub(crate) use self::{
 };
 use crate::node::{ClusterName, NodeId};
 
-pub use crate::compat::wire::*;
-
 /// Wraps and unwraps this agent's packets, and tracks received ones for replay protection. Without a gossip key it only
 /// calls [`seal`] and [`open`].
 #[derive(Debug)]

@@ -1,6 +1,5 @@
 //! Defines the request and response bodies of the HTTP API, shared by the HTTP server and the CLI client.
 
-pub(crate) mod all_settings;
 pub mod backup;
 pub mod bootstrap;
 pub mod configuration;
@@ -22,6 +21,7 @@ pub mod rtt;
 pub mod server_disk;
 pub mod server_launch;
 pub(crate) mod servers;
+mod settings;
 pub mod statefulset;
 pub mod status;
 mod time;
@@ -32,6 +32,7 @@ use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 use chronik_core::{
     bootstrap::ClusterId,
     membership::{DIMENSIONS, MemberStatus, Reach},
+    mode::VoterSource,
     node::{ClusterName, EndpointName, Endpoints, Epoch, NodeId, NodeName, Role, Tags},
     quorum::{Basis, QuorumStatus},
     view::check_results::CheckResults,
@@ -41,6 +42,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::{
     discovery::{Discovery, Instance, Provider},
+    settings::Settings,
     time::Time,
 };
 
@@ -64,61 +66,10 @@ pub struct Members {
     pub myself: NodeId,
     /// The change index for long polling. It increases whenever the membership changes.
     pub index: u64,
-    /// The members, sorted by id.
-    pub members: Vec<Member>,
-}
-
-/// The response to `GET /v1/members`.
-// `Members` and `Member` can be built by literal and cannot gain fields, so the agent sends these two supersets.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "Members")]
-#[non_exhaustive]
-pub struct VersionedMembers {
-    /// The cluster name.
-    pub cluster: ClusterName,
-    /// The id of the responding agent.
-    #[serde(rename = "self")]
-    pub myself: NodeId,
-    /// The change index for long polling. It increases whenever the membership changes.
-    pub index: u64,
     /// False while this agent is joining or cut off. Live members may then be missing, or listed as failed.
-    #[serde(default = "assume_complete")]
     pub complete: bool,
     /// The members, sorted by id.
-    pub members: Vec<VersionedMember>,
-}
-
-/// Agents up to release 0.6.0 do not say whether their list is complete.
-fn assume_complete() -> bool {
-    true
-}
-
-/// A member of the gossip cluster.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "Member")]
-#[non_exhaustive]
-pub struct VersionedMember {
-    /// All fields of the member other than the following.
-    #[serde(flatten)]
-    pub member: Member,
-    /// The member's agent version; null if it reports none, as with version 0.1.0.
-    #[serde(default)]
-    pub version: Option<String>,
-    /// The member's datacenter; null if it announces none.
-    #[serde(default)]
-    pub datacenter: Option<String>,
-    /// The result of each `--endpoint-check` of the member, by endpoint; absent if it has none.
-    #[serde(default, skip_serializing_if = "CheckResults::is_empty")]
-    #[doc(hidden)]
-    pub checks: CheckResults,
-    /// How each failing check fails, such as `status 503` or `timeout`; absent if the member does not say.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    #[doc(hidden)]
-    pub check_failures: BTreeMap<EndpointName, String>,
-    /// True if the member is drained, so that clients are not sent to it; absent otherwise.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    #[doc(hidden)]
-    pub draining: bool,
+    pub members: Vec<Member>,
 }
 
 /// A member that was removed from the member list: the payload of a `gone` event from `GET /v1/events`.
@@ -173,6 +124,21 @@ pub struct Member {
     /// The source of the member's address: a provider name or `gossip`; `self` for the responding agent if no provider
     /// lists it.
     pub source: String,
+    /// The member's agent version; null until its record has arrived.
+    #[serde(default)]
+    pub version: Option<String>,
+    /// The member's datacenter; null if it announces none.
+    #[serde(default)]
+    pub datacenter: Option<String>,
+    /// The result of each `--endpoint-check` of the member, by endpoint; absent if it has none.
+    #[serde(default, skip_serializing_if = "CheckResults::is_empty")]
+    pub checks: CheckResults,
+    /// How each failing check fails, such as `status 503` or `timeout`; absent if the member does not say.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub check_failures: BTreeMap<EndpointName, String>,
+    /// True if the member is drained, so that clients are not sent to it; absent otherwise.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub draining: bool,
 }
 
 /// A node's Vivaldi network coordinate. The estimated round-trip time between two nodes is the distance between their
@@ -219,6 +185,23 @@ pub struct Quorum {
     pub stale: bool,
     /// The reasons for the status, one sentence each.
     pub reasons: Vec<String>,
+    /// Whose list of voters counts.
+    pub voter_source: VoterSource,
+    /// True if the agents have restarted their list after the loss of a majority.
+    pub voter_list_restarted: bool,
+    /// The current voters; empty before the bootstrap.
+    pub voter_list: Vec<QuorumVoter>,
+    /// The datacenters and zones that have voters.
+    pub failure_domains: Vec<failure_domains::FailureDomain>,
+}
+
+/// A voter, whether it is alive or not.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct QuorumVoter {
+    /// The id of the voter's agent; null if the voter is known only by an endpoint.
+    pub id: Option<NodeId>,
+    /// The voter's human-readable name, or else its id or endpoint.
+    pub name: String,
 }
 
 /// A voter that is not alive.
@@ -280,6 +263,10 @@ pub struct LocalAgentInfo {
     /// The local server's state when its driver last polled it; null without `--server`.
     #[serde(default)]
     pub driver: Option<bootstrap::Driver>,
+    /// The id that this agent had before its state file was migrated from an earlier format; absent if it never had
+    /// another.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub former_id: Option<NodeId>,
 }
 
 /// The response to `GET /v1/info`.
@@ -296,7 +283,6 @@ pub struct Info {
     /// The time at which this agent started.
     pub started: Time,
     /// The configuration in use, secrets masked.
-    #[schemars(with = "all_settings::AllSettings")]
     pub config: Settings,
     /// The size and concurrency limits of this API.
     pub limits: Limits,
@@ -320,47 +306,6 @@ pub struct BootstrapOverview {
     pub established: bool,
     /// The version of the latest known voter list.
     pub config_index: u64,
-}
-
-/// The configuration in use. Each field holds the value of the flag with the same name.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[expect(
-    missing_docs,
-    reason = "each field is the flag of that name, which `--help` explains"
-)]
-pub struct Settings {
-    pub retry_join: Vec<String>,
-    pub bootstrap_expect: Option<u16>,
-    pub founders: Option<Vec<NodeId>>,
-    pub cluster_id: Option<ClusterId>,
-    pub join_only: bool,
-    pub seed_gate: String,
-    pub role: Role,
-    pub cluster: ClusterName,
-    pub node_name: NodeName,
-    pub endpoint: Vec<String>,
-    pub server: Option<String>,
-    pub server_ca_file: Option<String>,
-    pub server_cert_file: Option<String>,
-    pub server_key_file: Option<String>,
-    pub server_secret_file: Option<String>,
-    pub voters: Option<u16>,
-    pub replace_failed: String,
-    pub tag: Tags,
-    pub bind: SocketAddr,
-    pub advertise: Option<String>,
-    pub http: Vec<String>,
-    pub encrypt_key_file: Option<String>,
-    pub require_encryption: bool,
-    pub http_allow_host: Vec<String>,
-    pub http_token_file: Option<String>,
-    pub state_dir: String,
-    pub profile: String,
-    pub reap_failed: String,
-    pub reap_left: String,
-    pub log_format: String,
-    pub log_level: String,
-    pub on: Vec<String>,
 }
 
 /// The size and concurrency limits of the HTTP API.

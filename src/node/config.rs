@@ -37,9 +37,7 @@ use chronik_os::kubernetes::pod_ordinal;
 use chronik_providers::Spec;
 use chronik_servers::{Kind, ServerFlag};
 
-#[doc(hidden)]
 pub use self::error::explain_spec_error;
-use self::parsed_settings::ParsedFlags;
 pub use self::{
     address::{Advertise, DEFAULT_GOSSIP_PORT, DEFAULT_HTTP_PORT, EndpointFlag, HttpAddr},
     enums::{LogFormat, Profile},
@@ -48,7 +46,7 @@ pub use self::{
     flag_definition::{Flag, variable},
     flags::{FLAGS, words},
     host_defaults::Host,
-    parsed_settings::ConfigBuilder,
+    parsed_settings::{AwsHooks, BackupSettings, ConfigBuilder, MemberSettings},
     raw_values::Options,
     replace_and_reap_timeouts::{ReapAfter, ReplaceFailed},
     runtime_config_change::Change,
@@ -66,10 +64,9 @@ pub const LEAVE_WITHIN: Duration = Duration::from_secs(3);
 /// host or on other settings. Only [`Config::new`] creates one, so functions that take one need no further checks.
 #[derive(Debug)]
 pub struct Config {
-    #[doc(hidden)]
-    pub flags: ParsedFlags,
+    /// The flags as they were given, with the defaults that depend on other flags.
+    pub flags: ConfigBuilder,
     /// `--skip-store`.
-    #[doc(hidden)]
     pub skips_store: bool,
     /// `--node-name`, or the hostname.
     pub node_name: NodeName,
@@ -102,11 +99,11 @@ impl Config {
     /// # Errors
     /// Returns the first invalid setting, with its flag, value and a suggested fix.
     pub fn resolve(options: &Options, host: &Host) -> Result<Self, ConfigError> {
-        let mut flags = ParsedFlags::default();
+        let mut flags = ConfigBuilder::default();
         options.apply_to(&mut flags)?;
         Ok(Self {
             origins: options.origins(),
-            ..Self::from_parsed(flags, host)?
+            ..Self::new(flags, host)?
         })
     }
 
@@ -114,12 +111,7 @@ impl Config {
     ///
     /// # Errors
     /// Returns the first invalid setting, with its flag, value and a suggested fix.
-    pub fn new(flags: ConfigBuilder, host: &Host) -> Result<Self, ConfigError> {
-        Self::from_parsed(flags.into(), host)
-    }
-
-    /// Validates the flags, and completes them with the settings that follow from other flags or from `host`.
-    fn from_parsed(mut flags: ParsedFlags, host: &Host) -> Result<Self, ConfigError> {
+    pub fn new(mut flags: ConfigBuilder, host: &Host) -> Result<Self, ConfigError> {
         auto_tls::check(&flags)?;
         if flags.tls.ca_file.is_some() {
             let dir = state_dir(&flags, host)?;
@@ -171,12 +163,12 @@ impl Config {
 
 /// Adds the default endpoints for the kind of `--server`, except those that `--endpoint` already sets. They have no
 /// host, which stands for the advertised address.
-fn with_default_endpoints(mut flags: ParsedFlags) -> ParsedFlags {
+fn with_default_endpoints(mut flags: ConfigBuilder) -> ConfigBuilder {
     let Some(kind) = flags.server.as_ref().map(ServerFlag::kind) else {
         return flags;
     };
 
-    for default in kind.facts().endpoints {
+    for default in kind.properties().endpoints {
         // An endpoint may be given under any of its names. The default has the first.
         let is_given = flags
             .endpoints
@@ -195,7 +187,7 @@ fn with_default_endpoints(mut flags: ParsedFlags) -> ParsedFlags {
     flags
 }
 
-fn check_enable_auth(flags: &ParsedFlags) -> Result<(), ConfigError> {
+fn check_enable_auth(flags: &ConfigBuilder) -> Result<(), ConfigError> {
     let is_possible =
         matches!(flags.server, Some(ServerFlag::Etcd(_))) && flags.server_tls.secret.is_some();
     if flags.etcd_enable_auth && !is_possible {
@@ -206,7 +198,7 @@ fn check_enable_auth(flags: &ParsedFlags) -> Result<(), ConfigError> {
 }
 
 /// Rejects flags that this build could not act on.
-fn check_features(flags: &ParsedFlags) -> Result<(), ConfigError> {
+fn check_features(flags: &ConfigBuilder) -> Result<(), ConfigError> {
     if !cfg!(feature = "aws") {
         let hooks = &flags.aws_hooks;
         if let Some(hook) = &hooks.termination {
@@ -254,7 +246,7 @@ fn missing_feature(feature: &str, flag: &'static str, value: impl fmt::Display) 
 }
 
 /// Checks that the node is named after a pod of its `--statefulset`, because the name tells whether it is scaled down.
-fn check_pod_name(flags: &ParsedFlags, node: &NodeName) -> Result<(), ConfigError> {
+fn check_pod_name(flags: &ConfigBuilder, node: &NodeName) -> Result<(), ConfigError> {
     match &flags.statefulset {
         Some(name) if pod_ordinal(node.as_str(), name).is_none() => Err(ConfigError::Value {
             flag: "statefulset",
@@ -297,7 +289,7 @@ fn state_dir(flags: &ConfigBuilder, host: &Host) -> Result<PathBuf, ConfigError>
     })
 }
 
-fn retry_join(flags: &ParsedFlags) -> Result<Vec<Spec>, ConfigError> {
+fn retry_join(flags: &ConfigBuilder) -> Result<Vec<Spec>, ConfigError> {
     let mut specs = flags.retry_join.clone();
     let listed = flags.join_spec();
     specs.extend(listed.map_err(|error| ConfigError::Together(format!("--join: {error}")))?);
@@ -305,7 +297,7 @@ fn retry_join(flags: &ParsedFlags) -> Result<Vec<Spec>, ConfigError> {
 }
 
 /// Checks that the flags for backups and recovery fit together.
-fn check_recovery(flags: &ParsedFlags) -> Result<(), ConfigError> {
+fn check_recovery(flags: &ConfigBuilder) -> Result<(), ConfigError> {
     let backup = &flags.backup;
     for (flag, is_set) in [
         ("--auto-recover", backup.auto_recover),
@@ -344,7 +336,7 @@ fn check_recovery(flags: &ParsedFlags) -> Result<(), ConfigError> {
 ///
 /// In a StatefulSet, only the first `--bootstrap-expect` pods bootstrap. Later ones could otherwise form a second cluster
 /// while the first have no address yet.
-fn admission(flags: &ParsedFlags, node: &NodeName) -> BootstrapPolicy {
+fn admission(flags: &ConfigBuilder, node: &NodeName) -> BootstrapPolicy {
     if let Some(id) = flags.cluster_id {
         return BootstrapPolicy::Only(id);
     }

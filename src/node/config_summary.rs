@@ -37,10 +37,10 @@ pub fn plan(config: &Config, advertised: &Result<Advertised, AdvertiseError>) ->
         ("tags", join_or_none(tags)),
     ];
 
-    if let Some(addr) = config.flags.metrics {
+    if let Some(addr) = config.metrics {
         rows.push(("metrics", format!("http://{addr}")));
     }
-    if let Some(addr) = config.flags.dns {
+    if let Some(addr) = config.dns {
         let description = format!("{addr}, for the zone {}.internal", config.cluster);
         rows.push(("dns", description));
     }
@@ -86,10 +86,10 @@ fn join_or_none(items: impl Iterator<Item = impl ToString>) -> String {
 
 /// Describes the backup store and its use, or returns `None` without `--backup`.
 fn describe_backup(config: &Config) -> Option<String> {
-    let backup = &config.flags.backup;
+    let backup = &config.backup;
     let url = backup.url.as_ref()?;
     // Without a server that the agent can take snapshots of, the store holds only the cluster's record.
-    if !config.flags.has_snapshots() {
+    if !config.has_snapshots() {
         return Some(format!(
             "{url}, which only remembers the cluster; no backups are taken"
         ));
@@ -110,7 +110,7 @@ fn describe_backup(config: &Config) -> Option<String> {
     };
     Some(format!(
         "{url}, every {interval}, kept for {retention}{encrypted}; a recovery {}",
-        config.flags.recovery_obstacle().unwrap_or(recovery)
+        config.recovery_obstacle().unwrap_or(recovery)
     ))
 }
 
@@ -147,7 +147,7 @@ fn encryption(config: &Config) -> String {
 
 fn describe_profile(config: &Config) -> String {
     let profile = config.profile.word();
-    match config.flags.member.probe_interval {
+    match config.member.probe_interval {
         Some(interval) => format!(
             "{profile}, with a probe every {}",
             humantime::format_duration(interval)

@@ -28,7 +28,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use crate::{
     api::status::ClusterStatus,
     operator::{state::OperatorState, status::report},
-    snapshot::{FullSnapshot, Snapshot},
+    snapshot::Snapshot,
     storage::location::request::{CloneRequest, CloneTask},
 };
 
@@ -204,8 +204,6 @@ pub(crate) struct QuarantineLink {
 /// What the event loop and the other tasks exchange, apart from commands.
 #[derive(Debug, Default)]
 pub(crate) struct LoopChannels {
-    /// `None` if an embedder has created the handle, and publishes the snapshots itself.
-    pub(crate) latest: watch::Sender<Option<Arc<FullSnapshot>>>,
     /// True if the agent has DNS or a handler, or has been asked for the servers or the event stream.
     pub(crate) has_clients: watch::Sender<bool>,
     pub(crate) user_events: user_event_link::UserEventLink,
@@ -280,30 +278,24 @@ impl Handle {
         self.snapshots.borrow().clone()
     }
 
-    /// Returns the latest state with its private parts. A response takes all that it needs from one of these.
-    pub(crate) fn full_snapshot(&self) -> Arc<FullSnapshot> {
-        let latest = self.channels.latest.borrow().clone();
-        latest.unwrap_or_else(|| Arc::new(FullSnapshot::new(self.snapshot())))
-    }
-
     /// Returns a receiver that is notified of each change to the published state.
     pub(crate) fn subscribe(&self) -> watch::Receiver<Arc<Snapshot>> {
         self.snapshots.clone()
     }
 
     /// Returns the response to `GET /v1/status`.
-    pub(crate) fn status(&self, snapshot: &FullSnapshot) -> ClusterStatus {
+    pub(crate) fn status(&self, snapshot: &Snapshot) -> ClusterStatus {
         report::current(&self.operator, snapshot)
     }
 
     /// Returns the status as the rules describe it, with the state of each host.
-    pub(crate) fn assess(&self, snapshot: &FullSnapshot) -> chronik_rules::status::Status {
+    pub(crate) fn assess(&self, snapshot: &Snapshot) -> chronik_rules::status::Status {
         report::assess(&self.operator, snapshot)
     }
 
     /// Returns whose list of voters counts.
     pub(crate) fn voter_list(&self) -> chronik_core::succession::VoterListReport {
-        self.full_snapshot().voter_list.clone()
+        self.snapshot().voter_list.clone()
     }
 
     /// Returns the change index of the planners' verdict.
@@ -313,7 +305,7 @@ impl Handle {
 
     /// Returns the members and endpoints that clients can use, and whether those are all.
     pub(crate) fn view(&self) -> Arc<chronik_core::view::View> {
-        self.full_snapshot().view.clone()
+        self.snapshot().view.clone()
     }
 
     pub(crate) fn server_metrics(&self) -> server_metrics::ServerMetrics {

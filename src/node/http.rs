@@ -23,7 +23,6 @@ use tokio::{
 };
 
 pub(crate) use self::listener::bind_metrics;
-#[doc(hidden)]
 pub use self::listener::try_bind_metrics;
 pub use self::listener::{BindError, Listener, bind, try_bind};
 

@@ -87,16 +87,15 @@ pub mod retry_join;
 #[doc(hidden)]
 pub mod services;
 
-// Its sockets and files.
+// Its host, sockets and files.
 #[doc(hidden)]
 pub mod net;
+mod platform;
 #[doc(hidden)]
 pub mod storage;
 
 // The tasks and endpoints of the cluster operator.
 mod operator;
-
-mod compat;
 
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]

@@ -57,6 +57,18 @@ pub enum EventName {
     ProviderFailed,
     /// A failed seed provider has recovered.
     ProviderBack,
+    /// A member of the server's cluster was added, promoted, removed or given a new address.
+    VotersChanged,
+    /// The usable servers, their endpoints or the leader changed.
+    ServersChanged,
+    /// The cluster was rebuilt from one copy of its data.
+    Recovered,
+    /// A member's tags, endpoints or check results changed.
+    MemberUpdated,
+    /// A member was removed from the member list.
+    MemberRemoved,
+    /// A member sent a user event.
+    User,
 }
 
 impl StringEnum for EventName {
@@ -71,6 +83,12 @@ impl StringEnum for EventName {
         Self::Conflict,
         Self::ProviderFailed,
         Self::ProviderBack,
+        Self::VotersChanged,
+        Self::ServersChanged,
+        Self::Recovered,
+        Self::MemberUpdated,
+        Self::MemberRemoved,
+        Self::User,
     ];
 
     fn word(self) -> &'static str {
@@ -85,6 +103,12 @@ impl StringEnum for EventName {
             Self::Conflict => "conflict",
             Self::ProviderFailed => "provider-failed",
             Self::ProviderBack => "provider-back",
+            Self::VotersChanged => "voters-changed",
+            Self::ServersChanged => "servers-changed",
+            Self::Recovered => "recovered",
+            Self::MemberUpdated => "member-updated",
+            Self::MemberRemoved => "member-removed",
+            Self::User => "user",
         }
     }
 
@@ -100,65 +124,6 @@ impl StringEnum for EventName {
             Self::Conflict => "Split brain or a duplicate node id was detected",
             Self::ProviderFailed => "A seed provider keeps failing",
             Self::ProviderBack => "A failed seed provider recovered",
-        }
-    }
-}
-
-/// The type of an event. It extends [`EventName`], which cannot gain variants.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
-pub enum EventKind {
-    /// An event that is also available as a [`Notice`].
-    Notice(EventName),
-    /// A member of the server's cluster was added, promoted, removed or given a new address.
-    VotersChanged,
-    /// The usable servers, their endpoints or the leader changed.
-    ServersChanged,
-    /// The cluster was rebuilt from one copy of its data.
-    Recovered,
-    /// A member's tags, endpoints or check results changed.
-    MemberUpdated,
-    /// A member was removed from the member list.
-    MemberRemoved,
-    /// A member sent a user event.
-    User,
-}
-
-impl StringEnum for EventKind {
-    const ALL: &'static [Self] = &[
-        Self::Notice(EventName::MemberJoined),
-        Self::Notice(EventName::MemberLeft),
-        Self::Notice(EventName::MemberFailed),
-        Self::Notice(EventName::VoterFailed),
-        Self::Notice(EventName::QuorumLost),
-        Self::Notice(EventName::QuorumBack),
-        Self::Notice(EventName::Decision),
-        Self::Notice(EventName::Conflict),
-        Self::Notice(EventName::ProviderFailed),
-        Self::Notice(EventName::ProviderBack),
-        Self::VotersChanged,
-        Self::ServersChanged,
-        Self::Recovered,
-        Self::MemberUpdated,
-        Self::MemberRemoved,
-        Self::User,
-    ];
-
-    fn word(self) -> &'static str {
-        match self {
-            Self::Notice(name) => name.word(),
-            Self::VotersChanged => "voters-changed",
-            Self::ServersChanged => "servers-changed",
-            Self::Recovered => "recovered",
-            Self::MemberUpdated => "member-updated",
-            Self::MemberRemoved => "member-removed",
-            Self::User => "user",
-        }
-    }
-
-    fn meaning(self) -> &'static str {
-        match self {
-            Self::Notice(name) => name.meaning(),
             Self::VotersChanged => "The members of the server's cluster changed",
             Self::ServersChanged => "The usable servers, their endpoints or the leader changed",
             Self::Recovered => "The cluster was rebuilt from one copy of its data",
@@ -169,25 +134,11 @@ impl StringEnum for EventKind {
     }
 }
 
-/// The template of a notice, which is an event reported to operators. In its texts, a name in braces is a placeholder.
+/// The template of an event. In its texts, a name in braces is a placeholder.
 #[derive(Debug, Clone, Copy)]
-pub struct NoticeRow {
-    /// The event type.
-    pub event: EventName,
-    /// The log level.
-    pub level: Level,
-    /// The message that describes what happened.
-    pub sentence: &'static str,
-    /// The suggested fix; empty if no action is needed.
-    pub remedy: &'static str,
-}
-
-/// The template of an event. It extends [`NoticeRow`], which cannot gain fields.
-#[derive(Debug, Clone, Copy)]
-#[non_exhaustive]
 pub struct EventTemplate {
     /// The event type.
-    pub kind: EventKind,
+    pub kind: EventName,
     /// The code that distinguishes this event from others of its type. It may be a placeholder.
     pub cause: Option<&'static str>,
     /// The log level.
@@ -214,7 +165,7 @@ const fn row(
     remedy: &'static str,
 ) -> EventTemplate {
     EventTemplate {
-        kind: EventKind::Notice(event),
+        kind: event,
         cause: None,
         level,
         sentence: message,
@@ -231,29 +182,26 @@ pub(crate) const LEFT: EventTemplate = row(EventName::MemberLeft, Level::INFO, "
 pub(crate) const FAILED: EventTemplate =
     row(EventName::MemberFailed, Level::INFO, "{names} failed", "");
 /// Event for members whose tags, endpoints or check results changed.
-pub(crate) const UPDATED: EventTemplate = EventTemplate {
-    kind: EventKind::MemberUpdated,
-    cause: None,
-    level: Level::DEBUG,
-    sentence: "the tags, endpoints or checks of {names} changed",
-    remedy: "",
-};
+pub(crate) const UPDATED: EventTemplate = row(
+    EventName::MemberUpdated,
+    Level::DEBUG,
+    "the tags, endpoints or checks of {names} changed",
+    "",
+);
 /// Event for members that were reaped or forgotten.
-pub(crate) const REMOVED: EventTemplate = EventTemplate {
-    kind: EventKind::MemberRemoved,
-    cause: None,
-    level: Level::INFO,
-    sentence: "removed {names} from the member list",
-    remedy: "",
-};
+pub(crate) const REMOVED: EventTemplate = row(
+    EventName::MemberRemoved,
+    Level::INFO,
+    "removed {names} from the member list",
+    "",
+);
 /// A user event. Its payload stays out of the log.
-pub(crate) const USER: EventTemplate = EventTemplate {
-    kind: EventKind::User,
-    cause: None,
-    level: Level::INFO,
-    sentence: "{names} sent the event {event}",
-    remedy: "",
-};
+pub(crate) const USER: EventTemplate = row(
+    EventName::User,
+    Level::INFO,
+    "{names} sent the event {event}",
+    "",
+);
 /// Notice that all members of a datacenter were declared failed.
 pub(crate) const DATACENTER_UNREACHABLE: EventTemplate = row(
     EventName::MemberFailed,
@@ -406,29 +354,27 @@ pub(crate) const PROVIDER_RECOVERED: EventTemplate = row(
     "",
 );
 /// Event for a completed change to the members of the server's cluster.
-pub(crate) const VOTERS_CHANGED: EventTemplate = EventTemplate {
-    kind: EventKind::VotersChanged,
-    cause: Some("{cause}"),
-    level: Level::INFO,
-    sentence: "{names} {change}{why}",
-    remedy: "",
-};
+pub(crate) const VOTERS_CHANGED: EventTemplate = row(
+    EventName::VotersChanged,
+    Level::INFO,
+    "{names} {change}{why}",
+    "",
+)
+.with_cause("{cause}");
 /// Event for a committed recovery.
-pub(crate) const RECOVERED: EventTemplate = EventTemplate {
-    kind: EventKind::Recovered,
-    cause: None,
-    level: Level::WARN,
-    sentence: "the cluster was recovered {details}",
-    remedy: "check whether the applications depend on the lost writes",
-};
+pub(crate) const RECOVERED: EventTemplate = row(
+    EventName::Recovered,
+    Level::WARN,
+    "the cluster was recovered {details}",
+    "check whether the applications depend on the lost writes",
+);
 /// Event for a new list of the servers that clients should use.
-pub(crate) const SERVERS_CHANGED: EventTemplate = EventTemplate {
-    kind: EventKind::ServersChanged,
-    cause: None,
-    level: Level::INFO,
-    sentence: "clients can use {names}",
-    remedy: "",
-};
+pub(crate) const SERVERS_CHANGED: EventTemplate = row(
+    EventName::ServersChanged,
+    Level::INFO,
+    "clients can use {names}",
+    "",
+);
 /// Event for an empty list. The events about the voters have the suggested fix.
 pub(crate) const NO_SERVERS: EventTemplate = EventTemplate {
     sentence: "no host is usable for clients",
@@ -466,44 +412,6 @@ pub const TEMPLATES: &[EventTemplate] = &[
     RECOVERED,
     USER,
 ];
-
-/// The [`TEMPLATES`] whose events have an [`EventName`].
-pub const NOTICES: &[NoticeRow] = NOTICE_ROWS.0.split_at(NOTICE_ROWS.1).0;
-
-/// The storage of [`NOTICES`], and the number of rows in use.
-const NOTICE_ROWS: &([NoticeRow; TEMPLATES.len()], usize) = &{
-    let unused = NoticeRow {
-        event: EventName::Decision,
-        level: Level::INFO,
-        sentence: "",
-        remedy: "",
-    };
-    let mut rows = [unused; TEMPLATES.len()];
-    let mut count = 0;
-
-    // A constant cannot use iterators.
-    let mut rest = TEMPLATES;
-    while let [first, others @ ..] = rest {
-        if let EventTemplate {
-            kind: EventKind::Notice(event),
-            level,
-            sentence,
-            remedy,
-            ..
-        } = *first
-        {
-            rows[count] = NoticeRow {
-                event,
-                level,
-                sentence,
-                remedy,
-            };
-            count += 1;
-        }
-        rest = others;
-    }
-    (rows, count)
-};
 
 /// A member or voter that a notice is about.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -545,68 +453,21 @@ pub struct Tally {
 
 /// One event, as reported to operators and scripts.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Notice {
-    /// Sequence number. It grows by one with each event, and jumps when the agent restarts.
-    pub number: u64,
-    /// The event type.
-    pub event: EventName,
-    /// The log level.
-    pub level: Level,
-    /// Time at which the notice was issued.
-    pub at: Instant,
-    /// Time at which the reported condition began.
-    pub since: Instant,
-    /// The members or voters that the notice is about.
-    pub subjects: Vec<Subject>,
-    /// The voter counts, if the notice concerns quorum.
-    pub tally: Option<Tally>,
-    /// The message that describes what happened.
-    pub sentence: String,
-    /// The suggested fix; empty if no action is needed.
-    pub remedy: String,
-}
-
-impl Notice {
-    /// Returns the message, followed by the suggested fix if there is one.
-    pub fn line(&self) -> String {
-        line(&self.sentence, &self.remedy)
-    }
-
-    /// Converts this public view back into an event, so that the API can format both alike. The fields that a notice
-    /// lacks stay empty.
-    pub(crate) fn to_event(&self) -> Event {
-        Event {
-            number: self.number,
-            kind: EventKind::Notice(self.event),
-            cause: None,
-            level: self.level,
-            at: self.at,
-            since: self.since,
-            subjects: self.subjects.clone(),
-            tally: self.tally,
-            sentence: self.sentence.clone(),
-            remedy: self.remedy.clone(),
-            change: None,
-            servers: None,
-            user: None,
-            members: Arc::default(),
-            is_past: false,
-        }
-    }
-}
-
-/// One event. [`Notice`] is its public view, and describes the fields that they share.
-#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Event {
+    /// Sequence number. It grows by one with each event, and jumps when the agent restarts.
     pub(crate) number: u64,
-    pub(crate) kind: EventKind,
+    pub(crate) kind: EventName,
     pub(crate) cause: Option<String>,
     pub(crate) level: Level,
+    /// Time at which the event was issued.
     pub(crate) at: Instant,
+    /// Time at which the reported condition began.
     pub(crate) since: Instant,
     pub(crate) subjects: Vec<Subject>,
+    /// The voter counts, if the event concerns quorum.
     pub(crate) tally: Option<Tally>,
     pub(crate) sentence: String,
+    /// The suggested fix; empty if no action is needed.
     pub(crate) remedy: String,
     pub(crate) change: Option<ChangeRecord>,
     pub(crate) servers: Option<Arc<ServerList>>,
@@ -720,25 +581,6 @@ impl Event {
         self.members.get(position.ok()?)
     }
 
-    /// Returns the public view of this event, or `None` if its type has no [`EventName`].
-    fn to_notice(&self) -> Option<Notice> {
-        let EventKind::Notice(event) = self.kind else {
-            return None;
-        };
-
-        Some(Notice {
-            number: self.number,
-            event,
-            level: self.level,
-            at: self.at,
-            since: self.since,
-            subjects: self.subjects.clone(),
-            tally: self.tally,
-            sentence: self.sentence.clone(),
-            remedy: self.remedy.clone(),
-        })
-    }
-
     /// Logs the notice. `since` is the formatted wall-clock time at which the condition began.
     pub(crate) fn log(&self, since: &str) {
         let event = self.kind.word();
@@ -809,11 +651,10 @@ fn join_names(names: impl ExactSizeIterator<Item = String>) -> String {
 /// The latest notices, oldest first.
 #[derive(Debug, Clone, Default)]
 pub struct History {
-    /// Each event, with its public view if it has one.
-    events: VecDeque<(Arc<Event>, Option<Arc<Notice>>)>,
+    events: VecDeque<Arc<Event>>,
     last: u64,
     /// Total number of notices per event type.
-    counts: BTreeMap<EventKind, u64>,
+    counts: BTreeMap<EventName, u64>,
     /// Start of the current loss of quorum, as reported in its notice.
     quorum_lost_since: Option<Instant>,
     /// Total duration of earlier losses of quorum.
@@ -836,11 +677,7 @@ impl History {
 
     /// Returns the number of notices of this event type since the agent started.
     pub fn count(&self, event: EventName) -> u64 {
-        self.count_kind(EventKind::Notice(event))
-    }
-
-    pub(crate) fn count_kind(&self, kind: EventKind) -> u64 {
-        self.counts.get(&kind).copied().unwrap_or_default()
+        self.counts.get(&event).copied().unwrap_or_default()
     }
 
     /// Returns the total time spent without quorum, including any current outage.
@@ -851,18 +688,9 @@ impl History {
                 .map_or(Duration::ZERO, |lost| now.saturating_duration_since(lost))
     }
 
-    /// Returns the retained notices whose sequence number is greater than `number`. Events that have no
-    /// [`EventName`] are left out.
-    pub fn after(&self, number: u64) -> impl Iterator<Item = &Arc<Notice>> {
-        self.events
-            .iter()
-            .filter_map(|(_, notice)| notice.as_ref())
-            .filter(move |notice| notice.number > number)
-    }
-
     /// Returns all retained events.
     pub(crate) fn events(&self) -> impl Iterator<Item = &Event> {
-        self.events.iter().map(|(event, _)| &**event)
+        self.events.iter().map(Arc::as_ref)
     }
 
     /// Returns the events after `number` that happened while this agent was running.
@@ -876,9 +704,9 @@ impl History {
         self.last += 1;
         *self.counts.entry(notice.kind).or_default() += u64::from(!notice.is_past);
 
-        if notice.kind == EventKind::Notice(EventName::QuorumLost) {
+        if notice.kind == EventName::QuorumLost {
             self.quorum_lost_since = Some(notice.since);
-        } else if notice.kind == EventKind::Notice(EventName::QuorumBack) {
+        } else if notice.kind == EventName::QuorumBack {
             self.past_outage_total = self.quorum_away(notice.at);
             self.quorum_lost_since = None;
         }
@@ -886,7 +714,7 @@ impl History {
         if notice.servers.is_some() {
             let is_short = |list: &ServerList| list.servers.len() <= MAX_OUTDATED_SERVERS;
             self.events
-                .retain(|(event, _)| event.servers.as_deref().is_none_or(is_short));
+                .retain(|event| event.servers.as_deref().is_none_or(is_short));
         }
         if self.events.len() == HISTORY_CAPACITY {
             self.events.pop_front();
@@ -895,9 +723,8 @@ impl History {
             number: self.last,
             ..notice
         };
-        let view = event.to_notice().map(Arc::new);
         let event = Arc::new(event);
-        self.events.push_back((event.clone(), view));
+        self.events.push_back(event.clone());
         self.limit_recorded_members(event.at);
         event
     }
@@ -905,7 +732,7 @@ impl History {
     /// Drops the oldest events about members while they name too many.
     fn limit_recorded_members(&mut self, now: Instant) {
         let mut recorded: usize = self.events().map(|event| event.members.len()).sum();
-        self.events.retain(|(event, _)| {
+        self.events.retain(|event| {
             let is_dropped = recorded > MAX_RECORDED_MEMBERS
                 && event.member_change().is_some()
                 && event.at + MIN_RETENTION <= now;
@@ -1005,11 +832,7 @@ mod tests {
     #[test]
     fn every_event_has_notice_template() {
         for event in EventName::ALL {
-            assert!(NOTICES.iter().any(|row| row.event == *event), "{event:?}");
-            assert!(
-                EventKind::ALL.contains(&EventKind::Notice(*event)),
-                "{event:?}"
-            );
+            assert!(TEMPLATES.iter().any(|row| row.kind == *event), "{event:?}");
         }
     }
 }

@@ -15,10 +15,7 @@ use chronik_core::{
     poll_schedule::{Poll, PollIntervals, PollOutcome, PollSchedule, PollView},
 };
 use chronik_os::clock::now;
-use chronik_providers::{
-    Cadence, Discover, FailureKind, Seeds,
-    lookup::{Coverage, ListKind, Lookup, LookupError},
-};
+use chronik_providers::{Cadence, Coverage, Discover, DiscoverError, FailureKind, ListKind, Seeds};
 use tokio::{
     sync::mpsc,
     time::{sleep, sleep_until},
@@ -35,28 +32,10 @@ const STALE_RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The result of one provider poll, sent to the event loop.
 #[derive(Debug)]
-pub struct Update {
-    /// The zero-based index of the provider's `--retry-join` option.
-    pub position: usize,
-    /// The provider's current status.
-    pub report: ProviderReport,
-}
-
-/// An [`Update`] together with the provider's seeds.
-#[derive(Debug)]
 pub(crate) struct SeedUpdate {
     pub(crate) position: usize,
     pub(crate) report: ProviderReport,
     pub(crate) seeds: Arc<ProviderSeeds>,
-}
-
-impl From<SeedUpdate> for Update {
-    fn from(update: SeedUpdate) -> Self {
-        Self {
-            position: update.position,
-            report: update.report,
-        }
-    }
 }
 
 /// The poller for one seed provider.
@@ -140,23 +119,14 @@ impl ProviderPoller {
     }
 
     /// Polls the provider in a loop and sends each result to the event loop, until the agent stops.
-    pub async fn run(self, handle: Handle, updates: mpsc::Sender<Update>) {
-        self.run_with(handle, updates).await;
-    }
-
-    /// Like [`Self::run`], for either kind of update.
-    pub(crate) async fn run_with(
-        mut self,
-        handle: Handle,
-        updates: mpsc::Sender<impl From<SeedUpdate>>,
-    ) {
+    pub(crate) async fn run(mut self, handle: Handle, updates: mpsc::Sender<SeedUpdate>) {
         let about = handle.snapshot().about.clone();
         loop {
             let began = now();
             let answer = if self.schedule.is_settled() {
                 self.provider.refresh().await
             } else {
-                self.provider.look_up_seeds().await
+                self.provider.discover().await
             };
             self.record_poll(answer, &about, began, now());
             self.copy_own_tags(&handle);
@@ -203,7 +173,7 @@ impl ProviderPoller {
     async fn wait_for_next_poll(
         &mut self,
         handle: &Handle,
-        updates: &mpsc::Sender<impl From<SeedUpdate>>,
+        updates: &mpsc::Sender<SeedUpdate>,
     ) -> Option<()> {
         let mut snapshots = handle.subscribe();
         let mut requests = handle.channels.seed_poll_requested.subscribe();
@@ -223,7 +193,7 @@ impl ProviderPoller {
                     report: self.report(),
                     seeds: self.seeds(),
                 };
-                updates.send(update.into()).await.ok()?;
+                updates.send(update).await.ok()?;
             }
 
             tokio::select! {
@@ -260,7 +230,7 @@ impl ProviderPoller {
     /// Records the result of a poll. A failed or partial poll keeps the earlier seeds.
     fn record_poll(
         &mut self,
-        answer: Result<Lookup, LookupError>,
+        answer: Result<Seeds, DiscoverError>,
         about: &AgentStartupInfo,
         began: Instant,
         ended: Instant,
@@ -272,7 +242,7 @@ impl ProviderPoller {
 
         Arc::make_mut(&mut self.seeds).handle_poll(poll_result(&answer, about), began);
         let outcome = match answer {
-            Ok(Lookup { mut seeds, .. }) => {
+            Ok(mut seeds) => {
                 seeds
                     .warnings
                     .extend(self.copy_tags_warning(&seeds, about.advertised));
@@ -336,7 +306,7 @@ impl ProviderPoller {
         PollOutcome::Listed { valid_for }
     }
 
-    fn record_failure(&mut self, error: LookupError) -> PollOutcome {
+    fn record_failure(&mut self, error: DiscoverError) -> PollOutcome {
         self.log_failure(&error);
         self.last_failure = Some(error.kind);
         self.report.failures = self.report.failures.saturating_add(1);
@@ -380,7 +350,7 @@ impl ProviderPoller {
     }
 
     /// Logs a kind of failure once, not at every poll. The message may differ each time, by a request id.
-    fn log_failure(&self, error: &LookupError) {
+    fn log_failure(&self, error: &DiscoverError) {
         let provider = self.report.provider;
         let spec = &self.report.spec;
         let message = &error.message;
@@ -399,10 +369,10 @@ impl ProviderPoller {
 }
 
 /// Converts a provider's answer to the core's type.
-fn poll_result(answer: &Result<Lookup, LookupError>, about: &AgentStartupInfo) -> PollResult {
+fn poll_result(answer: &Result<Seeds, DiscoverError>, about: &AgentStartupInfo) -> PollResult {
     let lookup = match answer {
         Ok(lookup) => lookup,
-        Err(error) if error.is_absence => return PollResult::Absent,
+        Err(error) if error.kind == FailureKind::Absent => return PollResult::Absent,
         Err(_) => return PollResult::Failed,
     };
 
@@ -414,8 +384,8 @@ fn poll_result(answer: &Result<Lookup, LookupError>, about: &AgentStartupInfo) -
     }
 }
 
-fn listing(lookup: &Lookup, about: &AgentStartupInfo) -> Listing {
-    let instances = &lookup.seeds.instances;
+fn listing(lookup: &Seeds, about: &AgentStartupInfo) -> Listing {
+    let instances = &lookup.instances;
     let mut running = BTreeMap::new();
     for (addr, instance) in instances {
         if let Some(&launched) = lookup.launched.get(addr) {
@@ -430,7 +400,7 @@ fn listing(lookup: &Lookup, about: &AgentStartupInfo) -> Listing {
     let own_launch = own.map_or(about.started.wall, |own| own.launched);
 
     Listing {
-        addrs: lookup.seeds.addrs.clone(),
+        addrs: lookup.addrs.clone(),
         running,
         own_launch: Some(own_launch),
     }
@@ -460,9 +430,9 @@ mod tests {
         ([10, 0, 0, host], 7946).into()
     }
 
-    fn lookup(hosts: &[u8], coverage: Coverage) -> Lookup {
-        let mut lookup = Lookup::default();
-        lookup.seeds.addrs = hosts.iter().copied().map(addr).collect();
+    fn lookup(hosts: &[u8], coverage: Coverage) -> Seeds {
+        let mut lookup = Seeds::default();
+        lookup.addrs = hosts.iter().copied().map(addr).collect();
         lookup.coverage = coverage;
         lookup
     }
@@ -470,7 +440,13 @@ mod tests {
     #[test]
     fn report_counts_polls_and_keeps_the_seeds_until_a_complete_result() {
         let about = fixture::snapshot(1).about;
-        let failure = || Err(LookupError::from("no answer".to_owned()));
+        let failure = || {
+            Err(DiscoverError {
+                provider: "dns",
+                kind: FailureKind::Unavailable,
+                message: "no answer".to_owned(),
+            })
+        };
         let mut poller = static_poller();
 
         let polls = [
@@ -494,16 +470,20 @@ mod tests {
     #[test]
     fn only_a_confirmed_absence_is_evidence_about_hosts() {
         let about = fixture::snapshot(1).about;
-        let result = |is_absence| {
-            let error = LookupError {
-                is_absence,
-                ..String::new().into()
+        let result = |kind| {
+            let error = DiscoverError {
+                provider: "dns",
+                kind,
+                message: String::new(),
             };
             poll_result(&Err(error), &about)
         };
 
-        assert!(matches!(result(true), PollResult::Absent));
-        assert!(matches!(result(false), PollResult::Failed));
+        assert!(matches!(result(FailureKind::Absent), PollResult::Absent));
+        assert!(matches!(
+            result(FailureKind::Unavailable),
+            PollResult::Failed
+        ));
     }
 
     #[test]
@@ -519,7 +499,7 @@ mod tests {
                     id: format!("i-{host}"),
                     ..Instance::default()
                 };
-                found.seeds.instances.insert(addr(host), instance);
+                found.instances.insert(addr(host), instance);
                 found.launched.insert(addr(host), launched(host));
             }
 

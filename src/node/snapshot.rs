@@ -5,7 +5,6 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
-    ops::Deref,
     sync::Arc,
     time::{Duration, Instant, SystemTime},
 };
@@ -32,7 +31,7 @@ use crate::{notice::History, services::server_list::ShownServers};
 pub use chronik_core::{counters::Counters, wire::EncryptionStatus};
 
 /// The agent version of each member that reports one.
-pub(crate) type MemberVersions = BTreeMap<NodeId, Arc<str>>;
+pub type MemberVersions = BTreeMap<NodeId, Arc<str>>;
 
 /// The voters whose agents have confirmed that their server lost its data.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -111,41 +110,6 @@ impl ShownVerdict {
     }
 }
 
-/// A [`Snapshot`], which is public and cannot gain fields, together with everything else from the same moment.
-#[derive(Debug)]
-pub(crate) struct FullSnapshot {
-    pub(crate) public: Arc<Snapshot>,
-    pub(crate) view: Arc<View>,
-    pub(crate) servers: ShownServers,
-    pub(crate) versions: Arc<MemberVersions>,
-    pub(crate) voter_list: VoterListReport,
-}
-
-impl FullSnapshot {
-    /// Returns the snapshot of an agent that knows nothing beyond `public`.
-    pub(crate) fn new(public: Arc<Snapshot>) -> Self {
-        let servers = ShownServers {
-            index: public.about.index_base(),
-            ..ShownServers::default()
-        };
-        Self {
-            public,
-            view: Arc::default(),
-            servers,
-            versions: Arc::default(),
-            voter_list: VoterListReport::default(),
-        }
-    }
-}
-
-impl Deref for FullSnapshot {
-    type Target = Snapshot;
-
-    fn deref(&self) -> &Snapshot {
-        &self.public
-    }
-}
-
 /// The state of the agent at one moment.
 #[derive(Debug)]
 pub struct Snapshot {
@@ -177,6 +141,14 @@ pub struct Snapshot {
     pub leaving: bool,
     /// Time at which this view of the agent's state was captured.
     pub taken: Instant,
+    /// The members and endpoints that clients can use.
+    pub view: Arc<View>,
+    /// The list of `GET /v1/servers`.
+    pub servers: ShownServers,
+    /// The agent version of each member.
+    pub versions: Arc<MemberVersions>,
+    /// Whose list of voters counts.
+    pub voter_list: VoterListReport,
 }
 
 impl Snapshot {
@@ -218,7 +190,7 @@ impl Snapshot {
         // The fix depends on whether `exec` can read this kind of server's data. It is `None` without `--server`.
         let has_readable_data = self.server.as_deref().map(|status| {
             let flag = status.server.parse::<ServerFlag>();
-            flag.is_ok_and(|server| server.kind().facts().data.is_some())
+            flag.is_ok_and(|server| server.kind().properties().data.is_some())
         });
 
         let context = ReasonContext {

@@ -6,6 +6,7 @@ use std::time::{Instant, SystemTime};
     clippy::disallowed_methods,
     reason = "the shell reads the clock, and passes the time to the core"
 )]
+/// Reads the monotonic clock.
 pub fn now() -> Instant {
     Instant::now()
 }
@@ -14,6 +15,7 @@ pub fn now() -> Instant {
     clippy::disallowed_methods,
     reason = "the shell reads the clock, and passes the time to the core"
 )]
+/// Reads the wall clock.
 pub fn wall_time() -> SystemTime {
     SystemTime::now()
 }

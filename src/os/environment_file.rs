@@ -12,9 +12,9 @@ use std::{
 
 use chronik_providers::text;
 
-#[doc(hidden)]
 pub use self::syntax::EnvironmentFile;
 
+/// The environment file of the systemd unit.
 pub const SYSTEM_FILE: &str = "/etc/chronik-agent/env";
 /// Linux limits one variable to 128 KiB, and by default all of them to 2 MiB.
 const MAX_BYTES: usize = 1 << 20;
@@ -34,6 +34,7 @@ const IDENTITIES: [&str; 7] = [
 ];
 
 impl EnvironmentFile {
+    /// Parses a file as systemd does.
     pub fn parse(bytes: &[u8]) -> Self {
         syntax::parse(bytes)
     }

@@ -1,9 +1,6 @@
 //! Adapts to running in a Kubernetes pod, where there is no service manager and hosts are pods.
 
 pub use chronik_core::node::pod_ordinal;
-use chronik_rules::status::Platform;
-
-use super::systemd;
 
 /// Returns true if this process runs in a pod. The kubelet sets this variable in every container.
 pub fn is_in_pod() -> bool {
@@ -34,16 +31,6 @@ pub fn node_name() -> Option<String> {
         .into_string()
         .ok()
         .filter(|name| !name.is_empty())
-}
-
-pub fn platform() -> Platform {
-    if is_in_pod() {
-        Platform::Pod
-    } else if systemd::is_service() {
-        Platform::Host
-    } else {
-        Platform::Other
-    }
 }
 
 #[cfg(test)]

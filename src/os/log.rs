@@ -2,7 +2,7 @@
 //! closed or not being read, or the terminal has hung up or is stopped. A dedicated thread writes the lines. Lines that
 //! cannot be written are dropped and counted, and the count is logged once writing works again.
 
-mod former_targets;
+mod crate_targets;
 pub mod subscriber;
 
 use std::{

@@ -57,7 +57,6 @@ pub enum QuotaRejection {
 
 impl Quota {
     /// Creates a quota with a total of `limit`, of which one source may use at most `share`.
-    #[doc(hidden)]
     pub fn new(name: &'static str, limit: usize, share: usize) -> Arc<Self> {
         let buckets = (0..BUCKETS).map(|_| AtomicUsize::new(0)).collect();
         Arc::new(Self {
@@ -73,7 +72,6 @@ impl Quota {
     }
 
     /// Reserves `amount` for a source. A rejection is counted, and logged at a limited rate.
-    #[doc(hidden)]
     pub fn reserve(
         self: &Arc<Self>,
         from: IpAddr,
@@ -116,7 +114,6 @@ impl Quota {
     }
 
     /// Returns the quota's current usage.
-    #[doc(hidden)]
     pub fn usage(&self) -> QuotaUsage {
         let used = self.used.load(Ordering::Relaxed);
         QuotaUsage {
@@ -184,7 +181,6 @@ pub struct QuotaReservation {
 
 impl QuotaReservation {
     /// Increases the reservation by `more`, unless that would exceed a limit.
-    #[doc(hidden)]
     pub fn grow(&mut self, from: IpAddr, more: usize) -> Result<(), QuotaRejection> {
         let quota = &*self.quota;
         let bucket = &quota.buckets[self.bucket];

@@ -43,7 +43,7 @@ pub fn manages_state_dir(dir: &Path) -> bool {
 }
 
 /// Returns true if this process is a service with a `StateDirectory=`, as the agent's unit has.
-pub(crate) fn is_service() -> bool {
+pub fn is_service() -> bool {
     std::env::var_os("STATE_DIRECTORY").is_some()
 }
 

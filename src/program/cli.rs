@@ -3,22 +3,16 @@
 
 pub(crate) mod api_flags;
 pub(crate) mod client;
-pub mod commands;
+pub(crate) mod commands;
 pub(crate) mod confirm;
 pub(crate) mod error;
-#[doc(hidden)]
-pub mod exit;
+pub(crate) mod exit;
 mod flag_compat;
 mod help;
 pub(crate) mod output;
 pub(crate) mod wait_condition;
 
-pub use self::{
-    client::ClientError,
-    commands::{AnyCommand, Cli, Command, Invocation},
-    error::{CliError, DemoError, KeyInstallInputError, VerifyInputError},
-    output::{Completion, Outcome, Output},
+pub(crate) use self::{
+    commands::{Command, Invocation},
+    output::Output,
 };
-pub use chronik_servers::launch::{error::ExecError, template::TemplateError};
-
-pub use crate::compat::cli::*;

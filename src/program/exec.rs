@@ -47,7 +47,7 @@ use crate::cli::{
     wait_condition::{Condition, ConditionWaitResult, DecisionRequester},
 };
 
-pub use chronik_servers::launch::error::ExecError;
+pub(crate) use chronik_servers::launch::error::ExecError;
 
 /// The error for starting a supported server without a known data directory, which would skip the check of its data.
 const NO_DATA_DIR: ExecError = ExecError::Usage(
@@ -56,7 +56,7 @@ const NO_DATA_DIR: ExecError = ExecError::Usage(
 
 /// The flags of `exec`.
 #[derive(Debug, Args)]
-pub struct ExecArgs {
+pub(crate) struct ExecArgs {
     #[command(flatten)]
     at: ApiFlags,
     /// Condition to wait for; see `wait --help`

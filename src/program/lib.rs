@@ -2,25 +2,29 @@
 //! one through its HTTP API. It must not reach into a running agent in any other way.
 //!
 //! To embed the agent in a server, depend on `chronik-node`, which compiles neither the commands nor the drivers.
-//! This library keeps every path that a release has published, such as [`agent::Agent`] and [`config::Config`].
+//! [`agent`], [`config`] and [`providers`] have what `examples/custom_provider.rs` needs.
 //! [`architecture`] describes how the crates fit together.
 
-pub mod cli;
+mod cli;
 mod exec;
-pub mod preflight;
+mod orphans;
+mod preflight;
 mod setup;
+mod start;
 
-// Paths that releases have published.
-mod compat;
-mod reexports;
-
-pub use chronik_core::{
-    admission, backoff, bootstrap, counters, escape, gossip, machine, membership, membership_rpc,
-    node, quorum, signing, string_enum, wire,
-};
 pub use chronik_providers as providers;
 
-pub use self::{preflight as rehearsal, reexports::*};
+pub use self::start::main;
+
+/// Binds and runs the agent.
+pub mod agent {
+    pub use chronik_node::Agent;
+}
+
+/// The agent's settings.
+pub mod config {
+    pub use chronik_node::{Config, ConfigBuilder, Host, HttpAddr};
+}
 
 #[cfg(doc)]
 #[doc = include_str!("../ARCHITECTURE.md")]

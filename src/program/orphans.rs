@@ -36,7 +36,7 @@ pub(crate) fn reap_during(program: fn() -> ExitCode) -> ExitCode {
     };
 
     if let Err(error) = reap_until(ended) {
-        chronik_agent::cli::exit::warn(&format_args!(
+        crate::cli::exit::warn(&format_args!(
             "cannot reap orphaned processes: {error}; start the container with --init"
         ));
     }

@@ -1,8 +1,7 @@
 //! Runs the preflight checks for `--check`: finds what would prevent the agent from starting now. The backup store is
 //! tried with a probe object, which is then deleted. Nothing else is changed.
 
-#[doc(hidden)]
-pub mod command;
+pub(crate) mod command;
 
 use std::{collections::BTreeSet, fmt, time::Duration};
 
@@ -28,15 +27,15 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Problems with the files that a running agent opens only when it needs them.
 #[derive(Debug, Default)]
 #[non_exhaustive]
-pub struct FileProblems {
+pub(crate) struct FileProblems {
     /// Files that cannot be used.
-    pub errors: Vec<String>,
+    pub(crate) errors: Vec<String>,
     /// Suspicious content, and directories that a service manager may still create.
-    pub warnings: Vec<String>,
+    pub(crate) warnings: Vec<String>,
 }
 
 /// Opens the server's credential, certificates and hooks, and the seed files, and tries out the backup store.
-pub fn check_files(config: &Config) -> FileProblems {
+pub(crate) fn check_files(config: &Config) -> FileProblems {
     let mut problems = FileProblems {
         errors: check_server_files(config),
         warnings: Vec::new(),
@@ -46,7 +45,7 @@ pub fn check_files(config: &Config) -> FileProblems {
     problems
         .errors
         .extend(chronik_node::config::endpoint_cas::check_endpoint_cas(
-            &config.flags.member.endpoint_checks,
+            &config.member.endpoint_checks,
         ));
 
     // The store is tried only if its keys are usable.
@@ -56,7 +55,7 @@ pub fn check_files(config: &Config) -> FileProblems {
         problems.errors.push(error);
     }
 
-    if config.flags.backup.url.is_some()
+    if config.backup.url.is_some()
         && let Some(server @ chronik_servers::ServerFlag::Hooks(dir)) = &config.server
         // `--server api` is represented as hooks without a directory, so it has no programs to check.
         && !server.is_api()
@@ -105,9 +104,11 @@ pub fn check_files(config: &Config) -> FileProblems {
 ///
 /// # Errors
 /// Names the server and the fix.
-#[doc(hidden)]
-pub fn check_backup_support(config: &Config, is_starting: bool) -> Result<Option<String>, String> {
-    let backup = &config.flags.backup;
+pub(crate) fn check_backup_support(
+    config: &Config,
+    is_starting: bool,
+) -> Result<Option<String>, String> {
+    let backup = &config.backup;
     let Some(url) = &backup.url else {
         return Ok(None);
     };
@@ -115,7 +116,7 @@ pub fn check_backup_support(config: &Config, is_starting: bool) -> Result<Option
         return Ok(None);
     };
     // With `--backup-record-only` no backups are taken. `has_snapshots` means that the agent can back up this server.
-    if backup.is_record_only || config.flags.has_snapshots() {
+    if backup.is_record_only || config.has_snapshots() {
         return Ok(None);
     }
 
@@ -167,7 +168,7 @@ fn own_cluster_ids(config: &Config) -> BTreeSet<ClusterId> {
 
 /// Returns the problems with the files that the agent needs to reach its server.
 fn check_server_files(config: &Config) -> Vec<String> {
-    let Some(ca_file) = &config.flags.tls.ca_file else {
+    let Some(ca_file) = &config.tls.ca_file else {
         return chronik_servers::check_files(config.server.as_ref(), &config.server_tls);
     };
 
@@ -191,7 +192,7 @@ fn check_server_files(config: &Config) -> Vec<String> {
 
 /// Checks that `--backup-key-file`, if it is set, can be used.
 fn check_backup_key(config: &Config) -> Result<(), String> {
-    let backup = &config.flags.backup;
+    let backup = &config.backup;
     if backup.key_file.is_none() {
         return Ok(());
     }
@@ -207,14 +208,14 @@ fn check_backup_key(config: &Config) -> Result<(), String> {
 /// `--restore-from`. Lesser problems are added to `warnings`. Nothing is checked without `--backup`, or with
 /// `--skip-store`.
 fn check_backup_store(config: &Config, warnings: &mut Vec<String>) -> Result<(), String> {
-    let Some(url) = &config.flags.backup.url else {
+    let Some(url) = &config.backup.url else {
         return Ok(());
     };
     if config.skips_store {
         return Ok(());
     }
 
-    let store = BackupStore::open(url, &config.cluster).with_keys(config.flags.backup.keys());
+    let store = BackupStore::open(url, &config.cluster).with_keys(config.backup.keys());
     let deployment = describe_deployment(config);
     let known_cluster_ids = own_cluster_ids(config);
     let knows_no_cluster = known_cluster_ids.is_empty();
@@ -269,7 +270,7 @@ fn check_backup_store(config: &Config, warnings: &mut Vec<String>) -> Result<(),
 
         // `--restore-from` matters only while there is no cluster yet.
         let is_new_cluster = knows_no_cluster && head.description().is_none();
-        if is_new_cluster && let Some(source) = &config.flags.backup.restore_from {
+        if is_new_cluster && let Some(source) = &config.backup.restore_from {
             source
                 .open(&config.cluster, None, store.keys())
                 .await
@@ -290,7 +291,7 @@ fn describe_deployment(config: &Config) -> Deployment {
     let key_ids = keyring.iter().flat_map(|keyring| keyring.ids());
 
     Deployment {
-        seeds: seed_digests(&config.retry_join, config.flags.statefulset.as_ref()),
+        seeds: seed_digests(&config.retry_join, config.statefulset.as_ref()),
         keys: key_ids.map(|id| id.to_string()).collect(),
     }
 }
@@ -302,7 +303,7 @@ fn backup_error(error: impl fmt::Display) -> String {
 /// Returns the problems with the state directory or the listen addresses that would prevent the agent from starting.
 /// Of `--http`, only the first TCP address that fails is reported. If an agent is already running on that state
 /// directory, returns no problems: the ports are then expected to be in use.
-pub fn obstacles(config: &Config, interfaces: &[InterfaceAddr]) -> Vec<AgentError> {
+pub(crate) fn obstacles(config: &Config, interfaces: &[InterfaceAddr]) -> Vec<AgentError> {
     let mut problems: Vec<AgentError> = Vec::new();
     match StateDir::look(&config.state_dir) {
         Ok(true) => {}
@@ -317,7 +318,7 @@ pub fn obstacles(config: &Config, interfaces: &[InterfaceAddr]) -> Vec<AgentErro
 
     // No trial keeps its socket, so a clash between two of these addresses does not show here.
     let gossip = sockets::try_bind(advertise::bound_for(config.bind, interfaces));
-    if let Some(addr) = config.flags.metrics
+    if let Some(addr) = config.metrics
         && let Err(error) = http::try_bind_metrics(addr)
     {
         problems.push(error.into());
@@ -327,7 +328,7 @@ pub fn obstacles(config: &Config, interfaces: &[InterfaceAddr]) -> Vec<AgentErro
     }
 
     #[cfg(feature = "dns")]
-    if let Some(addr) = config.flags.dns
+    if let Some(addr) = config.dns
         && let Err(error) = chronik_node::dns::try_bind(addr)
     {
         problems.push(error.into());

@@ -4,35 +4,26 @@
 //! Like the core, this crate is sans-IO: the caller injects the clock and the random number generator, and carries out
 //! the actions. All of its items are internal to `chronik-agent`, and may change in any release.
 
-#[doc(hidden)]
+pub mod admission;
+#[expect(missing_docs, reason = "internal; some names need no comment")]
 pub mod certificate;
-#[doc(hidden)]
+#[expect(missing_docs, reason = "internal; some names need no comment")]
 pub mod defrag;
-#[doc(hidden)]
+#[expect(missing_docs, reason = "internal; some names need no comment")]
 pub mod disaster_recovery;
-#[doc(hidden)]
+#[expect(missing_docs, reason = "internal; some names need no comment")]
 pub mod launch;
-#[doc(hidden)]
+#[expect(missing_docs, reason = "internal; some names need no comment")]
 pub mod planner;
-#[doc(hidden)]
+#[expect(missing_docs, reason = "internal; some names need no comment")]
 pub mod seat_change;
-#[doc(hidden)]
+#[expect(missing_docs, reason = "internal; some names need no comment")]
 pub mod status;
-#[doc(hidden)]
+#[expect(missing_docs, reason = "internal; some names need no comment")]
 pub mod survivors;
-#[doc(hidden)]
 pub mod termination;
 
-// The core's test fixtures are shared by path, because a Cargo feature would compile the core twice.
-#[cfg(test)]
-#[path = "../core/admission/fixture.rs"]
-#[expect(dead_code, reason = "the core's tests use the rest")]
-mod fixture;
+// The core's state search is shared by path, because a Cargo feature would compile the core twice.
 #[cfg(test)]
 #[path = "../core/state_search.rs"]
-#[expect(dead_code, reason = "the core's tests use the rest")]
 mod state_search;
-
-// `fixture` imports these from the crate root.
-#[cfg(test)]
-use chronik_core::{admission, bootstrap, node};

@@ -77,13 +77,10 @@ use std::{
 };
 
 use chronik_core::{
-    admission::{
-        AgentServerState, Change, ClusterObservation, Decider, Facts, ObservedHealth, Removal,
-        RepairCause, Scheduled, Step, takeover,
-    },
     bootstrap::{AdmissionStatus, ServerId},
     membership_rpc::{ChangeResult, ChangeResultKind},
     node::NodeId,
+    shared_state::RepairCause,
 };
 
 pub use self::{
@@ -109,6 +106,10 @@ use self::{
     turn_guard::TurnGuard,
     turns::Turns,
     versions::Versions,
+};
+use crate::admission::{
+    AgentServerState, Change, ClusterObservation, Decider, Facts, ObservedHealth, Removal,
+    Scheduled, Step, data_given_up, takeover,
 };
 pub use chronik_core::shared_state::{
     AutoReplaceReport, HostReport, LocalServer, Replica, SharedState, TIMEOUT_GRACE, Update,
@@ -348,15 +349,20 @@ impl Planner {
             shared_before,
             evidence,
             is_fresh,
-            observation,
+            mut observation,
             confirmed,
         } = round;
         let now = inputs.now;
         let abilities = &inputs.server.abilities;
 
         // List the allowed changes. A difference in the members' data restricts them.
-        self.decider.facts = self.facts(inputs, evidence, &observation);
-        let (hashes, divergence) = self.compare(inputs, evidence, &observation);
+        observation.facts = self.facts(inputs, evidence, &observation);
+        let hashes = self.compare(inputs, evidence);
+        let comparison = self.comparator.result.as_ref();
+        if let Some(comparison) = comparison {
+            divergence::restrict(&mut observation, comparison, inputs.server.leader.as_ref());
+        }
+        let divergence = comparison.and_then(|result| Divergence::of(result, &observation));
         // `schedule` also updates the failure timers. Changes without a wait come first, and the others by due time.
         let mut schedule = self.decider.schedule(&observation, now);
         schedule.retain(|scheduled| is_supported(&scheduled.candidate.change, abilities));
@@ -674,7 +680,6 @@ impl Planner {
             Some(member) => member.state,
             None => self.progress.state(&server.me),
         };
-        // Agents of earlier releases are not told a lagging learner's index, because they might promote it.
         self.own.is_lagging_learner = !inputs.is_voter() && own_state != MemberState::Current;
         self.own.reaches_quorum = inputs.has_leader() && evidence.writes != WriteCheck::TimedOut;
 
@@ -687,14 +692,9 @@ impl Planner {
         self.coordination.observe(inputs, evidence, self.own);
     }
 
-    /// Advances the comparison of the members' data, and restricts the changes if the last result shows a difference.
-    /// Returns the hashing pass to start, if one is due, and that difference. Only the reporting agent starts passes.
-    fn compare<'a>(
-        &mut self,
-        inputs: &Inputs<'_>,
-        evidence: &Evidence,
-        observation: &'a ClusterObservation,
-    ) -> (Option<HashRequest>, Option<Divergence<'a>>) {
+    /// Advances the comparison of the members' data, and returns the hashing pass to start, if one is due. Only the
+    /// reporting agent starts passes.
+    fn compare(&mut self, inputs: &Inputs<'_>, evidence: &Evidence) -> Option<HashRequest> {
         // A newer result from another agent replaces this one's, unless the shared state is about another cluster.
         let is_same_cluster = inputs.shared.history.cluster_id == Some(inputs.cluster.id);
         if is_same_cluster {
@@ -707,15 +707,7 @@ impl Planner {
         if !may_start_pass {
             round.commits = false;
         }
-        let request = self.comparator.advance(&round);
-
-        // While members differ, doubtful copies are neither promoted nor spread, and the right copy is not removed.
-        let result = self.comparator.result.as_ref();
-        let divergence = result.and_then(|result| Divergence::of(result, observation));
-        if let Some(divergence) = &divergence {
-            divergence.restrict(&mut self.decider.facts, inputs.server.leader.as_ref());
-        }
-        (request, divergence)
+        self.comparator.advance(&round)
     }
 
     /// Brings `history` up to date with the member list: it completes the records of changes that have taken effect,
@@ -899,12 +891,12 @@ impl Planner {
 
         // Some servers cannot forget one dead voter without forgetting all, so `also_gone` lists those that may go too.
         // A member that could not be checked counts as up here, so that it is not among them.
-        let optimistic = self.decider.facts.safeguards.assume_up(observation);
+        let optimistic = observation.assume_up();
         PlannedChange {
             also_gone: self
                 .decider
                 .gone_beside(&intended.change, &optimistic, inputs.now),
-            data_given_up: self.decider.data_given_up(&intended.change, observation),
+            data_given_up: data_given_up(&intended.change, observation),
             is_takeover: takeover(&intended.change, observation).is_some(),
             step: Step {
                 change: intended.change,
@@ -941,7 +933,7 @@ impl Planner {
         }
     }
 
-    /// Returns what the rules need to know beyond the observation.
+    /// Returns the facts that complete `observation`.
     fn facts(
         &self,
         inputs: &Inputs<'_>,

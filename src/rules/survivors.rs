@@ -223,8 +223,8 @@ fn check_keepable(keep: &Member, is_named: bool) -> Result<(), Refusal<'_>> {
         if may_run(keep) {
             return Err(Refusal::HasLeader);
         }
-        // A stopped server has no position if it is empty and not a voter, or if its agent announces none, as in
-        // release 0.3.0. A named server is taken to be of the first kind. One that was chosen automatically is a voter,
+        // A stopped server has no position if it is empty and not a voter, or if its agent announces none
+        // yet. A named server is taken to be of the first kind. One that was chosen automatically is a voter,
         // so it is of the second, and its copy cannot be ranked.
         if is_named {
             return Err(Refusal::NoData);
@@ -274,7 +274,7 @@ fn may_run(member: &Member) -> bool {
     member.founding.server_up != Some(false)
 }
 
-/// An agent of release 0.3.0 announces no position, so its running server counts as having a leader.
+/// A running server counts as having a leader until its agent announces a position, which it does without one.
 fn has_leader(member: &Member) -> bool {
     member.founding.server_up == Some(true) && Position::of(member).is_none()
 }

@@ -69,6 +69,7 @@ pub struct CloudMember {
 }
 
 impl CloudMember {
+    /// Reads what a member announces about its instance.
     pub fn of(member: &Member) -> Option<Self> {
         Some(Self {
             id: member.id,

@@ -29,12 +29,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use chronik_core::{
-    admission::{self, Placement},
-    bootstrap::InitialConfig,
-    node::Endpoints,
-};
+use chronik_core::{bootstrap::InitialConfig, node::Endpoints};
 use chronik_os::clock::now;
+use chronik_rules::admission::{self, Placement};
 use futures_util::future::{BoxFuture, join_all};
 use tokio::{net::TcpStream, sync::watch, time::timeout};
 

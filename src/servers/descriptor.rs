@@ -10,7 +10,7 @@ use super::{
     client::{tls::TlsFiles, url::Url},
     driver::{Driver, ServerDataDirs},
     error::Fault,
-    kind::ServerKindProperties,
+    kind::{DefaultEndpoint, LogDirSettings, Recovery},
     launch::built_in_template::BuiltInTemplate,
     snapshots::Snapshots,
 };
@@ -59,7 +59,24 @@ pub struct Properties {
     pub(super) name: &'static str,
     /// The product name and the supported versions.
     pub(super) description: &'static str,
-    pub(super) facts: ServerKindProperties,
+    /// The endpoints that the agent advertises for this kind of server. Members identify each other by the first one.
+    pub endpoints: &'static [DefaultEndpoint],
+    /// The address at which the server is queried if `--server` gives none.
+    pub default_url: Option<&'static str>,
+    /// The settings that locate the server's data; `None` if that data does not record the server's identity.
+    pub data: Option<LogDirSettings>,
+    /// True if the server is configured to use, as its member name, the server id that `exec` stores in its data
+    /// directory. Agents can then use a member's name directly as its server id.
+    pub is_named_by_exec: bool,
+    /// True if a server joins the cluster simply by starting, with no explicit membership change. A removed server
+    /// rejoins in the same way.
+    pub takes_place_itself: bool,
+    /// True if each server holds data that no other server takes over, so it is better to wait for a failed server than
+    /// to replace it.
+    pub is_missed: bool,
+    /// How a member can recover from quorum loss by continuing as the only member with its own data; `None` if that is
+    /// not supported.
+    pub recovery_method: Option<Recovery>,
     /// Checks that the file given by `--server-secret-file` is readable and has the format that this server needs.
     pub(super) check_secret: fn(&Path) -> Result<(), Fault>,
     /// True if a poll of this kind of server need not say who the leader is or which members are up. The agents then
@@ -98,16 +115,18 @@ pub struct RecoveryProperties {
 }
 
 impl Properties {
-    /// Creates the properties of a server that has no templates and no demo, and accepts any one-line secret.
-    pub(super) const fn new(
-        name: &'static str,
-        description: &'static str,
-        facts: ServerKindProperties,
-    ) -> Self {
+    /// Creates the properties of a server that has no endpoints, templates or demo, and accepts any one-line secret.
+    pub(super) const fn new(name: &'static str, description: &'static str) -> Self {
         Self {
             name,
             description,
-            facts,
+            endpoints: &[],
+            default_url: None,
+            data: None,
+            is_named_by_exec: false,
+            takes_place_itself: false,
+            is_missed: false,
+            recovery_method: None,
             check_secret: |path| admin_credential::read(path).map(drop),
             is_status_optional: false,
             has_pinned_data: false,

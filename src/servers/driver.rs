@@ -9,13 +9,13 @@ use std::{
 };
 
 use chronik_core::{
-    admission::{self, Placement},
     bootstrap::{Cluster, ClusterId, InitialConfig, ServerId},
     membership::Membership,
     node::Endpoints,
     server_version::MinorVersion,
     string_enum::StringEnum as _,
 };
+use chronik_rules::admission::{self, Placement};
 use futures_util::future::BoxFuture;
 
 pub(super) use super::error::{Fault, ServerRequestError};
@@ -173,9 +173,8 @@ pub trait Driver: fmt::Debug + Send + Sync {
     }
 
     /// Returns true if a new server adds itself when it starts, so that [`MemberChange::Admit`] is never needed.
-    #[doc(hidden)]
     fn joins_itself(&self) -> bool {
-        self.kind().facts().takes_place_itself
+        self.kind().properties().takes_place_itself
     }
 
     /// Makes the running server continue as the only member, keeping its data, to recover from quorum loss. Returns
@@ -225,7 +224,6 @@ pub trait Driver: fmt::Debug + Send + Sync {
     }
 
     /// Returns the version at which the cluster operates, if its members agree on one. Returns within two seconds.
-    #[doc(hidden)]
     fn cluster_version(&self) -> BoxFuture<'_, Option<MinorVersion>> {
         Box::pin(std::future::ready(None))
     }
@@ -354,13 +352,11 @@ pub trait Driver: fmt::Debug + Send + Sync {
 
     /// Returns the peer address that the local server has for the member `number`, if it is the leader and its polls
     /// list no addresses.
-    #[doc(hidden)]
     fn listed_address(&self, _number: u16) -> Option<String> {
         None
     }
 
     /// Prepares the cluster for an empty server at `endpoints` that takes over the member `number`.
-    #[doc(hidden)]
     fn prepare_takeover<'a>(
         &'a self,
         _number: u16,
@@ -371,23 +367,19 @@ pub trait Driver: fmt::Debug + Send + Sync {
 
     /// Returns what a restart of the local server costs even if all others are healthy, as of the last poll. A maintenance
     /// turn then needs consent.
-    #[doc(hidden)]
     fn restart_cost(&self) -> Option<&'static str> {
         None
     }
 
     /// Returns true if the servers' versions let `--auto-replace` restart the local one, as of the last poll.
-    #[doc(hidden)]
     fn allows_automatic_restart(&self) -> bool {
         false
     }
 
     /// Receives, before each poll, the id of the data that this host has last reported.
-    #[doc(hidden)]
     fn observe_local_id(&self, _id: Option<&ServerId>) {}
 
     /// Receives, after each poll, the numbers of the members for which the local server has an old address.
-    #[doc(hidden)]
     fn observe_moved_peers(&self, _numbers: &[u16]) {}
 
     /// Applies a removal like [`Self::change`], which may refuse to give up the only copy of any data. This one is called
@@ -502,7 +494,7 @@ impl Identity {
 
 /// Builds the id by which agents know a member of a server's cluster.
 fn member_id(kind: Kind, group: &str, member: &str) -> Option<ServerId> {
-    let is_named = kind.facts().is_named_by_exec;
+    let is_named = kind.properties().is_named_by_exec;
     let id = if is_named {
         member.to_owned()
     } else {

@@ -6,9 +6,10 @@ use super::kind::Kind;
 
 /// What an endpoint is for.
 #[derive(Debug, Clone, Copy)]
-#[doc(hidden)]
 pub enum EndpointRole {
+    /// The address that clients use.
     Client,
+    /// The address that the other servers use.
     Peer,
 }
 
@@ -39,9 +40,8 @@ impl EndpointRole {
 
 /// Returns the addresses at which a listener may be the server itself. An agent may advertise others, such as an
 /// exporter's. If nothing tells them apart, all count.
-#[doc(hidden)]
 pub fn server_addresses(kind: Option<Kind>, endpoints: &Endpoints) -> Vec<&str> {
-    let standard = kind.map_or(&[][..], |kind| kind.facts().endpoints);
+    let standard = kind.map_or(&[][..], |kind| kind.properties().endpoints);
     if !standard.is_empty() {
         // A server that can be identified at its peer port, which is the first, is looked for only there.
         let count = if kind.is_some_and(|kind| kind.has_peer_inspection()) {
@@ -67,14 +67,12 @@ pub fn server_addresses(kind: Option<Kind>, endpoints: &Endpoints) -> Vec<&str> 
 }
 
 /// Returns true if an endpoint of this name, on a host with a clustered server, is taken to be that server's.
-#[doc(hidden)]
 pub fn is_server_endpoint(name: &str) -> bool {
     is_standard(name) || is_client_or_peer(name)
 }
 
 /// Returns true if `endpoints` has all those that some kind of server publishes, and `name` is one of them. Gossip does
 /// not name a member's driver, and a single name such as `kafka` may belong to a plain service.
-#[doc(hidden)]
 pub fn is_in_server_set(name: &str, endpoints: &Endpoints) -> bool {
     if is_client_or_peer(name) {
         let roles = [EndpointRole::Client, EndpointRole::Peer];
@@ -83,7 +81,7 @@ pub fn is_in_server_set(name: &str, endpoints: &Endpoints) -> bool {
 
     Kind::ALL
         .iter()
-        .map(|kind| kind.facts().endpoints)
+        .map(|kind| kind.properties().endpoints)
         .filter(|set| set.iter().any(|endpoint| endpoint.names.contains(&name)))
         .any(|set| set.iter().all(|endpoint| endpoint.of(endpoints).is_some()))
 }
@@ -94,7 +92,9 @@ fn is_client_or_peer(name: &str) -> bool {
 
 /// Returns true if a built-in driver advertises an endpoint of this name.
 fn is_standard(name: &str) -> bool {
-    let mut standard = Kind::ALL.iter().flat_map(|kind| kind.facts().endpoints);
+    let mut standard = Kind::ALL
+        .iter()
+        .flat_map(|kind| kind.properties().endpoints);
     standard.any(|endpoint| endpoint.names.contains(&name))
 }
 

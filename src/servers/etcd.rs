@@ -13,12 +13,11 @@ mod status;
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use chronik_core::{
-    admission,
     bootstrap::{InitialConfig, ServerId},
     node::Endpoints,
     server_version::MinorVersion,
 };
-use chronik_rules::planner::unused_spelling;
+use chronik_rules::{admission, planner::unused_spelling};
 use futures_util::future::BoxFuture;
 use prost::Message;
 use serde::Serialize;

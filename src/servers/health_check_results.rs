@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub use chronik_core::admission::WriteCheck;
+pub use chronik_rules::admission::WriteCheck;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -26,8 +26,8 @@ pub enum LocalServerState {
 
 /// The health findings that accompany [`PolledServerStatus`](super::PolledServerStatus).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct ServerHealth {
+    /// The state of the local server.
     pub state: LocalServerState,
     /// True if the server serves clients, but rejects the agent.
     pub is_login_refused: bool,
@@ -37,6 +37,7 @@ pub struct ServerHealth {
     pub is_stalled: bool,
     /// Members that could not be checked, each with the error.
     pub unknown: BTreeMap<String, String>,
+    /// A description of a replica that is missing or behind.
     pub replication_pending: Option<String>,
     /// What a restart of the running server costs, unless it is known to hold no data.
     pub restart_cost: Option<&'static str>,
@@ -47,6 +48,7 @@ pub struct ServerHealth {
 }
 
 impl ServerHealth {
+    /// Returns true if the poll timed out, and showed nothing about the server.
     pub fn is_slow(&self) -> bool {
         self.has_timed_out && self.state == LocalServerState::Unknown
     }

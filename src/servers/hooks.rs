@@ -10,11 +10,11 @@ pub(super) mod status_link;
 use std::{collections::BTreeSet, path::Path, time::Duration};
 
 use chronik_core::{
-    admission::ReconfigCapabilities,
     bootstrap::{Cluster, InitialConfig},
     membership::Membership,
     node::Endpoints,
 };
+use chronik_rules::admission::ReconfigCapabilities;
 use tokio::sync::watch;
 
 use self::{
@@ -31,7 +31,6 @@ use super::{
 };
 
 /// The default of `--server-timeout`.
-#[doc(hidden)]
 pub const DEFAULT_SERVER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The driver for a server that follows the contract.
@@ -55,7 +54,6 @@ enum Transport {
 }
 
 /// Creates the driver for the hooks in `dir`, or for `link` if `dir` is empty. The agent announces `own`.
-#[doc(hidden)]
 pub fn hooks_driver(
     dir: &Path,
     own: &Endpoints,

@@ -37,29 +37,6 @@ pub struct LogDirSettings {
     pub log_dir_variable: &'static str,
 }
 
-/// The static properties of a kind of server, which are known without contacting one.
-#[derive(Debug)]
-pub struct ServerKindProperties {
-    /// The endpoints that the agent advertises for this kind of server. Members identify each other by the first one.
-    pub endpoints: &'static [DefaultEndpoint],
-    /// The address at which the server is queried if `--server` gives none.
-    pub default_url: Option<&'static str>,
-    /// The settings that locate the server's data; `None` if that data does not record the server's identity.
-    pub data: Option<LogDirSettings>,
-    /// True if the server is configured to use, as its member name, the server id that `exec` stores in its data
-    /// directory. Agents can then use a member's name directly as its server id.
-    pub is_named_by_exec: bool,
-    /// True if a server joins the cluster simply by starting, with no explicit membership change. A removed server
-    /// rejoins in the same way.
-    pub takes_place_itself: bool,
-    /// True if each server holds data that no other server takes over, so it is better to wait for a failed server than
-    /// to replace it.
-    pub is_missed: bool,
-    /// How a member can recover from quorum loss by continuing as the only member with its own data; `None` if that is
-    /// not supported.
-    pub recovery: Option<Recovery>,
-}
-
 /// When a member can be made the only member of its cluster, to recover from quorum loss.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Recovery {

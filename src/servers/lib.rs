@@ -5,7 +5,7 @@
 //! Each kind has its own folder, with a descriptor that `registry.rs` lists. All other modules are shared.
 //!
 //! This crate must not know the running agent, its settings or its API. The rules decide which change a driver makes.
-//! All of its items are internal; `chronik_agent::servers` re-exports the released ones.
+//! All of its items are internal.
 #![cfg_attr(
     not(feature = "drivers"),
     expect(
@@ -15,14 +15,14 @@
 )]
 
 mod admin_credential;
-#[doc(hidden)]
+#[expect(missing_docs, reason = "internal; some names need no comment")]
 pub mod capabilities;
 #[cfg(feature = "drivers")]
 mod chronik;
 mod client;
 mod data_ownership;
 mod default_endpoints;
-#[doc(hidden)]
+#[expect(missing_docs, reason = "internal; some names need no comment")]
 pub mod descriptor;
 mod driver;
 mod endpoint_role;
@@ -32,22 +32,24 @@ mod etcd;
 mod health_check_results;
 mod hooks;
 mod kind;
-#[doc(hidden)]
+#[expect(missing_docs, reason = "internal; some names need no comment")]
 pub mod launch;
+pub mod mounts;
 #[cfg(feature = "drivers")]
 mod nats;
-#[doc(hidden)]
+#[expect(missing_docs, reason = "internal; some names need no comment")]
 pub mod pki;
+pub mod port_check;
 mod preflight;
 #[cfg(feature = "drivers")]
 mod rabbitmq;
 #[cfg(feature = "drivers")]
 mod redis;
 mod registry;
-#[doc(hidden)]
+#[expect(missing_docs, reason = "internal; some names need no comment")]
 pub mod running_settings;
 mod server_flag;
-#[doc(hidden)]
+#[expect(missing_docs, reason = "internal; some names need no comment")]
 pub mod snapshots;
 mod staging;
 mod status;
@@ -58,19 +60,15 @@ mod without_drivers;
 mod zookeeper;
 
 #[cfg(feature = "tls")]
-#[doc(hidden)]
 pub use self::client::tls::connector::check_ca;
 #[cfg(feature = "drivers")]
-#[doc(hidden)]
 pub use self::etcd::security::enable_auth::enable_auth as enable_etcd_auth;
 #[cfg(all(feature = "drivers", feature = "tls"))]
-#[doc(hidden)]
 pub use self::etcd::{
     data::unused_data::is_unused as is_unused_etcd, settings::plain_settings::PlainSettings,
 };
 #[cfg(not(feature = "drivers"))]
 use self::without_drivers::{chronik, etcd, nats, rabbitmq, redis, zookeeper};
-#[doc(hidden)]
 pub use self::{
     client::{
         certificate_probe::presented_chain,
@@ -94,10 +92,10 @@ pub use self::{
         programs::check_snapshot_hooks,
         status_link::{StatusLink, StatusRefused},
     },
-    kind::{DefaultEndpoint, Kind, LogDirSettings, Recovery, ServerKindProperties},
+    kind::{DefaultEndpoint, Kind, LogDirSettings, Recovery},
     preflight::check_files,
     running_settings::RunningSettings,
     server_flag::ServerFlag,
     status::{Leader, PolledMemberStatus, PolledServerStatus, WaitingServerStatus},
-    subprocess::{SubprocessError, block_on, run_handler},
+    subprocess::block_on,
 };

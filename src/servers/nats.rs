@@ -21,11 +21,11 @@ use std::{
 };
 
 use chronik_core::{
-    admission::{self, Placement},
     bootstrap::{ClusterId, InitialConfig, ServerId},
     node::Endpoints,
     signing::NodeKey,
 };
+use chronik_rules::admission::{self, Placement};
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
 use tokio::{sync::watch, time::timeout};

@@ -7,7 +7,6 @@ use super::client::tls::connector;
 use super::{admin_credential, client::tls::TlsFiles, error::Fault, server_flag::ServerFlag};
 
 /// Opens and parses each configured file. Returns one message for each unusable file, beginning with its flag.
-#[doc(hidden)]
 pub fn check_files(server: Option<&ServerFlag>, files: &TlsFiles) -> Vec<String> {
     let mut problems = Vec::new();
     let mut record = |flag: &str, result: Result<(), String>| {

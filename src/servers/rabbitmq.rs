@@ -12,7 +12,8 @@ mod running_settings;
 
 use std::time::Duration;
 
-use chronik_core::{admission, bootstrap::InitialConfig, node::Endpoints};
+use chronik_core::{bootstrap::InitialConfig, node::Endpoints};
+use chronik_rules::admission;
 use futures_util::future::{BoxFuture, join_all};
 use tokio::time::timeout;
 
@@ -185,7 +186,7 @@ impl RabbitMq {
     /// RabbitMQ 4 joins the largest cluster that it finds, and breaks ties by start time. In both cases the node would
     /// therefore form a second cluster.
     async fn start_blocker(&self, others: &[Endpoints], now_ms: u64) -> Option<String> {
-        let inter_node = &Kind::RabbitMq.facts().endpoints[0];
+        let inter_node = &Kind::RabbitMq.properties().endpoints[0];
         let addresses: Vec<&str> = others
             .iter()
             .filter_map(|endpoints| inter_node.of(endpoints))

@@ -24,11 +24,11 @@ use std::{
 };
 
 use chronik_core::{
-    admission,
     bootstrap::{Cluster, InitialConfig},
     membership::Membership,
     node::Endpoints,
 };
+use chronik_rules::admission;
 use futures_util::future::{BoxFuture, join_all};
 use tokio::sync::watch;
 

@@ -29,10 +29,8 @@ pub type Values = BTreeMap<String, String>;
 #[non_exhaustive]
 pub struct RunningSettings {
     #[serde(default, skip_serializing_if = "Values::is_empty")]
-    #[doc(hidden)]
     pub shared: Values,
     #[serde(default, skip_serializing_if = "Values::is_empty")]
-    #[doc(hidden)]
     pub own: Values,
 }
 

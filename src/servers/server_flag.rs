@@ -12,7 +12,7 @@ use super::{
     client::{tls::TlsFiles, url::Url},
     descriptor::Properties,
     driver::Driver,
-    kind::{Kind, ServerKindProperties},
+    kind::Kind,
     launch::built_in_template::BuiltInTemplate,
     registry::with_kinds,
     snapshots::Snapshots,
@@ -36,14 +36,13 @@ macro_rules! define_dispatch {
 
         impl Kind {
             /// Returns the part of this kind's descriptor that does not depend on the server's address.
-            #[doc(hidden)]
             pub fn properties(self) -> &'static Properties {
                 match self {
                     $(Self::$variant => &$module::DESCRIPTOR.properties,)*
                 }
             }
 
-            #[doc(hidden)]
+            /// Returns true if an agent can query other servers of this kind directly.
             pub fn has_peer_inspection(self) -> bool {
                 match self {
                     $(Self::$variant => $module::DESCRIPTOR.capabilities.peer_inspection.is_some(),)*
@@ -70,14 +69,13 @@ macro_rules! define_dispatch {
             }
 
             /// Returns the server's snapshots, if it has any. Hooks are given the endpoints `own`.
-            #[doc(hidden)]
             pub fn snapshots_at(&self, own: &Endpoints, tls: &TlsFiles) -> Option<Arc<dyn Snapshots>> {
                 match self {
                     $(Self::$variant(address) => ($module::DESCRIPTOR.capabilities.snapshots)(address, own, tls),)*
                 }
             }
 
-            #[doc(hidden)]
+            /// Returns the server's defragmentation, if it has one.
             pub fn defrag(&self, tls: &TlsFiles) -> Option<Arc<dyn Defrag>> {
                 match self {
                     $(Self::$variant(address) => {
@@ -87,7 +85,7 @@ macro_rules! define_dispatch {
                 }
             }
 
-            #[doc(hidden)]
+            /// Returns the server's support for automatic TLS, if it has any.
             pub fn managed_tls(&self, tls: &TlsFiles) -> Option<Arc<dyn ManagedTls>> {
                 match self {
                     $(Self::$variant(address) => {
@@ -97,7 +95,7 @@ macro_rules! define_dispatch {
                 }
             }
 
-            #[doc(hidden)]
+            /// Returns the client for other servers of this kind, if there is one.
             pub fn peer_inspection(&self, tls: &TlsFiles) -> Option<Arc<dyn PeerInspection>> {
                 match self {
                     $(Self::$variant(address) => {
@@ -107,7 +105,7 @@ macro_rules! define_dispatch {
                 }
             }
 
-            #[doc(hidden)]
+            /// Returns the checks that precede a start of the server, if it has any.
             pub fn start_guard(&self, tls: &TlsFiles) -> Option<Arc<dyn StartGuard>> {
                 match self {
                     $(Self::$variant(address) => {
@@ -151,22 +149,16 @@ macro_rules! define_dispatch {
 with_kinds!(define_dispatch);
 
 impl Kind {
-    #[doc(hidden)]
+    /// Returns what `voters recover` can do for this kind of server.
     pub fn recovery_support(self) -> Support {
-        match self.facts().recovery {
+        match self.properties().recovery_method {
             None => Support::None,
             Some(_) if self.properties().recovery.has_committed_index => Support::Ranked,
             Some(_) => Support::Unranked,
         }
     }
 
-    /// Returns the static properties of this kind of server.
-    pub fn facts(self) -> &'static ServerKindProperties {
-        &self.properties().facts
-    }
-
     /// Returns the built-in templates of all kinds.
-    #[doc(hidden)]
     pub fn all_templates() -> impl Iterator<Item = &'static BuiltInTemplate> {
         KINDS.iter().flat_map(|kind| kind.properties().templates)
     }
@@ -185,7 +177,7 @@ impl StringEnum for Kind {
 }
 
 impl ServerFlag {
-    #[doc(hidden)]
+    /// The value of `--server` for a server that reports through the API.
     pub const API: &str = "api";
 
     /// Returns `--server api`, with which the server reports to the agent. It follows the contract of hooks, and is
@@ -195,13 +187,11 @@ impl ServerFlag {
     }
 
     /// Like [`Self::snapshots_at`], for a caller that does not query the running server.
-    #[doc(hidden)]
     pub fn snapshots(&self, tls: &TlsFiles) -> Option<Arc<dyn Snapshots>> {
         self.snapshots_at(&Endpoints::new(), tls)
     }
 
     /// Returns the `HOST:PORT` that the agent connects to.
-    #[doc(hidden)]
     pub fn address(&self) -> Option<String> {
         if self.kind() == Kind::Hooks {
             return None;
@@ -209,7 +199,7 @@ impl ServerFlag {
         self.place().rsplit("://").next().map(str::to_owned)
     }
 
-    #[doc(hidden)]
+    /// Returns true for `--server api`.
     pub fn is_api(&self) -> bool {
         *self == Self::api()
     }
@@ -236,7 +226,7 @@ impl FromStr for ServerFlag {
 
         let kind = Kind::named(word).ok_or_else(|| unknown_kind(word))?;
         // Only hooks have no default. Their parser rejects the empty address, and asks for a directory.
-        let default = kind.facts().default_url;
+        let default = kind.properties().default_url;
         let error = match Self::new(kind, address.or(default).unwrap_or_default()) {
             Ok(flag) => return Ok(flag),
             Err(error) => error,
@@ -319,7 +309,7 @@ mod tests {
     fn every_default_address_round_trips_and_selects_its_own_driver() {
         for kind in KINDS
             .iter()
-            .filter(|kind| kind.facts().default_url.is_some())
+            .filter(|kind| kind.properties().default_url.is_some())
         {
             let flag: ServerFlag = kind.word().parse().unwrap();
             assert_eq!(flag.to_string().parse(), Ok(flag.clone()));

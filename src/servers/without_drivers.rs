@@ -5,7 +5,7 @@
 use super::{
     client::url::Url,
     descriptor::{AddressSyntax, Capabilities, Descriptor, Properties},
-    kind::{DefaultEndpoint, ServerKindProperties},
+    kind::DefaultEndpoint,
 };
 
 macro_rules! define_absent {
@@ -24,18 +24,11 @@ macro_rules! define_absent {
 define_absent!(chronik, etcd, nats, rabbitmq, redis, zookeeper);
 
 const fn absent(name: &'static str, endpoints: &'static [DefaultEndpoint]) -> Descriptor<Url> {
-    let facts = ServerKindProperties {
-        endpoints,
-        default_url: None,
-        data: None,
-        is_named_by_exec: false,
-        takes_place_itself: false,
-        is_missed: false,
-        recovery: None,
-    };
-
     Descriptor {
-        properties: Properties::new(name, "Not in this build", facts),
+        properties: Properties {
+            endpoints,
+            ..Properties::new(name, "Not in this build")
+        },
         address: AddressSyntax::url(|_| Err("needs a build with the `drivers` feature".to_owned())),
         capabilities: Capabilities::NONE,
         new_driver: |_, _, _, _| unreachable!("the settings refuse a kind without a driver"),

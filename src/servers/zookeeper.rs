@@ -9,7 +9,8 @@ mod reconfig;
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
-use chronik_core::{admission, bootstrap::InitialConfig, node::Endpoints};
+use chronik_core::{bootstrap::InitialConfig, node::Endpoints};
+use chronik_rules::admission;
 use data_encoding::BASE64;
 use futures_util::future::{BoxFuture, join, join_all};
 use sha1::{Digest as _, Sha1};

@@ -7,9 +7,9 @@ use std::{
     time::Duration,
 };
 
-use chronik_agent::{
+use chronik_core::bootstrap::Decision;
+use chronik_node::{
     agent::{Agent, AgentExit},
-    bootstrap::Decision,
     config::{Config, ConfigBuilder, Host, HttpAddr},
     handle::{HandleError, Stopped},
     snapshot::Snapshot,

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use chronik_agent::wire::{self, Kind};
+use chronik_core::wire::{self, Kind};
 
 use crate::{
     agent::malicious_packets::assert_none_declared_failed,

@@ -3,7 +3,7 @@
 
 use std::{fs, os::unix::fs::PermissionsExt as _, process::Command};
 
-use chronik_agent::config::FLAGS;
+use chronik_node::config::FLAGS;
 
 use crate::support::process::{AgentProcess, CliOutput, TestDir, agent_command, run};
 

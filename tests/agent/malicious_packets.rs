@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use chronik_agent::wire;
+use chronik_core::wire;
 use rand::{Rng as _, RngExt as _, SeedableRng as _, rngs::StdRng};
 
 use crate::{

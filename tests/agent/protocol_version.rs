@@ -6,7 +6,7 @@ use std::{
     thread,
 };
 
-use chronik_agent::wire::{self, Kind};
+use chronik_core::wire::{self, Kind};
 
 use crate::{
     api::bootstrap::{PEEK_DECISION_PATH, agent_slots, seeds, wait_until},

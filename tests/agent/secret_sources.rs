@@ -2,7 +2,7 @@
 
 use std::{fs, time::Duration};
 
-use chronik_agent::config::FLAGS;
+use chronik_node::config::FLAGS;
 
 use crate::support::{
     cluster::{addrs, all_list_members},

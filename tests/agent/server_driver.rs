@@ -2,7 +2,7 @@
 
 use std::{fs, os::unix::fs::PermissionsExt as _, path::Path, thread, time::Duration};
 
-use chronik_agent::bootstrap::ClusterId;
+use chronik_core::bootstrap::ClusterId;
 use serde_json::{Value, json};
 
 use crate::{

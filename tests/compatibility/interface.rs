@@ -22,7 +22,7 @@ const ENUMERATED_LABELS: [&str; 7] = [
 fn http_api_is_backward_compatible() {
     let current = openapi::facts(&document(&ReleaseBinary::default()));
 
-    assert_compatible_with_every_release(
+    assert_compatible_with_last_release(
         "openapi.json",
         |text| openapi::facts(&serde_json::from_str(text).unwrap()),
         &current,
@@ -34,7 +34,7 @@ fn http_api_is_backward_compatible() {
 fn commands_flags_variables_and_config_keys_are_backward_compatible() {
     let current = command_line(&ReleaseBinary::default());
 
-    assert_compatible_with_every_release("command-line.txt", interface_facts::parse, &current);
+    assert_compatible_with_last_release("command-line.txt", interface_facts::parse, &current);
 }
 
 /// A running agent still exports every metric and label that was recorded for a release.
@@ -42,7 +42,7 @@ fn commands_flags_variables_and_config_keys_are_backward_compatible() {
 fn metrics_and_labels_are_backward_compatible() {
     let current = metrics(&ReleaseBinary::default());
 
-    assert_compatible_with_every_release("metrics.txt", interface_facts::parse, &current);
+    assert_compatible_with_last_release("metrics.txt", interface_facts::parse, &current);
 }
 
 pub(super) fn record(program: &ReleaseBinary, release: &str) {
@@ -61,7 +61,7 @@ pub(super) fn record(program: &ReleaseBinary, release: &str) {
     .unwrap();
 }
 
-fn assert_compatible_with_every_release(
+fn assert_compatible_with_last_release(
     file: &str,
     parse: impl Fn(&str) -> InterfaceFacts,
     current: &InterfaceFacts,

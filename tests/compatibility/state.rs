@@ -23,8 +23,8 @@ use crate::support::{
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const FIXTURES: &str = "state/keyed-record-1";
-/// The oldest release that an agent can be rolled back to. It refuses a record with an unknown field.
-const ROLLBACK_RELEASE: &str = "b04e171";
+/// The release that an agent can be rolled back to. It refuses a record with an unknown field.
+const ROLLBACK_RELEASE: &str = "fb0891ba";
 const HEADER: &str = "chronik-agent keyed record 1 sha256 ";
 /// The gossip addresses in the fixtures. `cluster::loopback` never returns them.
 const RECORDED_ADDRS: [&str; 4] = [

@@ -20,15 +20,23 @@ fn version_is_above_every_release() {
 
 /// A release that is recorded but not listed would escape the test above.
 #[test]
-fn recorded_releases_are_the_listed_ones() {
-    let recorded = BTreeSet::from_iter(directories(&golden("interface")));
+fn recorded_interface_is_that_of_the_last_release() {
+    let (_, commit) = releases().last().unwrap();
 
-    // Release 0.1.0 has no recorded interface.
-    let listed = releases()
-        .skip(1)
-        .map(|(_, commit)| golden("interface").join(commit));
+    assert_eq!(
+        directories(&golden("interface")),
+        [golden("interface").join(commit)]
+    );
+}
 
-    assert_eq!(recorded, listed.collect());
+#[test]
+fn state_of_every_release_is_recorded() {
+    let folder = golden("state/keyed-record-1");
+
+    // Release 0.1.0 wrote another format.
+    let listed = releases().skip(1).map(|(_, commit)| folder.join(commit));
+
+    assert_eq!(BTreeSet::from_iter(directories(&folder)), listed.collect());
 }
 
 /// Returns the version and the commit of each release, oldest first.

@@ -2,7 +2,7 @@
 
 import pytest
 from hosts import AGENT, consistently, eventually
-from test_upgrade import RELEASES, released_agent
+from test_upgrade import released_agent
 
 
 def alive(host):
@@ -40,11 +40,10 @@ def take_over(cluster, old, name, binary):
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("older", ["production", "staging"])
-@pytest.mark.parametrize("release", RELEASES)
-def test_deployment_with_older_agents_stays_apart(new_cluster, release, older):
+def test_deployment_with_older_agents_stays_apart(new_cluster, older):
     cluster = new_cluster("etcd")
     cluster.agent_flags = ""
-    binaries = {"production": AGENT, "staging": AGENT, older: released_agent(release)}
+    binaries = {"production": AGENT, "staging": AGENT, older: released_agent()}
     production = [add_agent(cluster, "production", binaries["production"]) for _ in range(3)]
     staging = [add_agent(cluster, "staging", binaries["staging"]) for _ in range(2)]
 
@@ -61,7 +60,6 @@ def test_deployment_with_older_agents_stays_apart(new_cluster, release, older):
     consistently(lambda: assert_apart(production, staging), 10)
 
     # Production becomes mixed: the other version replaces a host at its address. A partition and a restart still heal.
-    # Staging goes first, because two older agents would merge the deployments.
     while staging:
         staging.pop().destroy()
     production.append(take_over(cluster, production.pop(), "production", binaries["staging"]))

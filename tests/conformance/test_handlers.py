@@ -12,7 +12,7 @@ from installation import CONFIG, install
 from test_discovery_guide import replay
 from test_readme import code_blocks
 from test_rediscovery import alive, wait_until_met
-from test_upgrade import RELEASES, released_agent
+from test_upgrade import released_agent
 
 SERF_GUIDE = "docs/how-to/from-serf.md"
 SCRIPT, PROXY, SITE, UNIT_SETTING, UNITS, LOGGER, LOGGED, DEPLOYER, DEPLOY = code_blocks("docs/how-to/handlers.md", 9)
@@ -206,7 +206,7 @@ def test_waiting_event_survives_a_crash(cluster):
 @pytest.mark.nightly
 def test_released_agent_passes_events_on(cluster):
     relay = cluster.add_host("chronik-agent")
-    relay.install_agent(released_agent(RELEASES[-1]))
+    relay.install_agent(released_agent())
     relay.start()
     sender, receiver = start(cluster, DEPLOYER), start(cluster, DEPLOYER)
     wait_until_met(cluster.hosts)

@@ -1,4 +1,4 @@
-"""Upgrades, rollbacks and repairs with the agents of earlier releases, while a client writes to etcd."""
+"""Upgrades, rollbacks and repairs with the agent of the last release, while a client writes to etcd."""
 
 import os
 import shutil
@@ -11,11 +11,12 @@ from test_old_data import remove_while_off
 from test_snapshots import add_hosts, back_up, backed_up, restore, unchanged
 from test_volumes import MOUNT, reboot_without
 
-RELEASES = subprocess.check_output([REPO / "tests/compatibility/releases"], text=True).split()
+LAST_RELEASE = subprocess.check_output([REPO / "tests/compatibility/last-release"], text=True).strip()
+REFUSED_RELEASE = "6406d0aa"
 STORES = REPO / "tests/golden/state/etcd-backup-store"
 
 
-def released_agent(release):
+def released_agent(release=LAST_RELEASE):
     variable = f"CHRONIK_AGENT_{release.upper()}"
     if not os.environ.get(variable):
         pytest.skip(f"NOT TESTED: set {variable} to the binary of that release")
@@ -29,30 +30,12 @@ def identity(host):
     return host.api("/v1/self")["id"], bootstrap["cluster_id"], bootstrap["founders"]
 
 
-def wait_until_healthy(cluster):
-    """Like `Cluster.wait_for_voters`, but with only the commands that b04e171 has."""
-    names = sorted(host.name for host in cluster.hosts)
-
-    def check(host):
-        assert sorted(member["name"] for member in host.api("/v1/members?status=alive")["members"]) == names
-        voters = host.api("/v1/voters")
-        members = sorted((member["name"], member["votes"], member["up"]) for member in voters["members"])
-        assert members == [(name, True, True) for name in names] and voters["leader"], f"{host}: {voters}"
-        host.check("chronik-agent health --for vote")
-        host.check("chronik-agent wait --for quorum --timeout 5s")
-
-    eventually(lambda: [check(host) for host in cluster.hosts])
-
-
 @pytest.mark.nightly
-@pytest.mark.parametrize("release", RELEASES)
-def test_rolling_upgrade_and_rollback(new_cluster, record_property, release):
-    old, new = released_agent(release), AGENT
-    has_backups = release not in ("b04e171", "4ed6fec8")
+def test_rolling_upgrade_and_rollback(new_cluster, record_property):
+    old, new = released_agent(), AGENT
     cluster = new_cluster("etcd")
-    if has_backups:
-        (cluster.dir / "backups").mkdir()
-        cluster.agent_flags += f" --backup {cluster.dir}/backups"
+    (cluster.dir / "backups").mkdir()
+    cluster.agent_flags += f" --backup {cluster.dir}/backups"
 
     def add_host(binary):
         host = cluster.add_host()
@@ -60,11 +43,10 @@ def test_rolling_upgrade_and_rollback(new_cluster, record_property, release):
         return host
 
     def settle():
-        wait_until_healthy(cluster)
+        cluster.wait_for_voters()
         writer.wait_for_progress()
-        if has_backups:
-            for host in cluster.hosts:
-                back_up(host)
+        for host in cluster.hosts:
+            back_up(host)
 
     def switch(host, binary):
         """Follows the upgrade guide, and then restarts etcd through the `exec` of the installed version."""
@@ -106,7 +88,7 @@ def test_rolling_upgrade_and_rollback(new_cluster, record_property, release):
     first, second, third = [add_host(old) for _ in range(3)]
     for host in cluster.hosts:
         host.start()
-    wait_until_healthy(cluster)
+    cluster.wait_for_voters()
     writer = cluster.start_writer()
 
     # Upgrade. An old agent admits a new one, whose state directory the old version has never written.
@@ -126,10 +108,9 @@ def test_rolling_upgrade_and_rollback(new_cluster, record_property, release):
 
 
 @pytest.mark.nightly
-@pytest.mark.parametrize("release", RELEASES[1:])
 @pytest.mark.parametrize("leading", ["old", "new"])
-def test_mixed_cluster_repairs(new_cluster, record_property, release, leading):
-    old = released_agent(release)
+def test_mixed_cluster_repairs(new_cluster, record_property, leading):
+    old = released_agent()
     on_leader, on_others = (old, AGENT) if leading == "old" else (AGENT, old)
     cluster = new_cluster("etcd")
     cluster.agent_flags, cluster.restart_always = "--voters 3", True
@@ -175,20 +156,28 @@ def test_released_store_is_restored(new_cluster, store):
 
 
 @pytest.mark.nightly
-def test_release_without_compression_neither_expires_nor_skips_a_compressed_backup(new_cluster):
-    old, cluster = released_agent("7a37e786"), backed_up(new_cluster, size=1)
-    (host,) = add_hosts(cluster, unchanged)
-    back_up(host)
-    host.stop("agent")
-    stored = set(cluster.dir.glob("backups/*/backups/*"))
-    host.install_agent(old)
-    for _ in range(14):
-        back_up(host.start())
-    assert stored < set(cluster.dir.glob("backups/*/backups/*")) and not list(cluster.dir.glob("backups/**/*.corrupt"))
-    host.destroy()
-    (blank,) = add_hosts(cluster, lambda it: it.install_agent(old))
-    eventually(lambda: "upgrade this agent" in blank.run("chronik-agent backup restore").text)
-    consistently(lambda: blank.decision()["decision"] == "wait", 6)
+@pytest.mark.parametrize("caller", ["old", "new"])
+def test_release_before_the_last_is_refused_and_no_second_cluster_forms(new_cluster, caller):
+    cluster = new_cluster("etcd")
+    old, new = cluster.add_host(), cluster.add_host()
+    old.install_agent(released_agent(REFUSED_RELEASE))
+    source, target = (old, new) if caller == "old" else (new, old)
+    source.commands["agent"] = f"chronik-agent --bootstrap-expect 1 --join {target.ip}"
+    target.commands["agent"] = "chronik-agent --bootstrap-expect 3"
+    target.start("agent")
+    eventually(lambda: target.api("/v1/self"))
+    source.start("agent")
+
+    eventually(lambda: "to 0.9.0 first" in new.run("chronik-agent status").text)
+    eventually(lambda: "incompatible agent" in source.run("chronik-agent status").text)
+    consistently(lambda: source.decision()["decision"] == "wait", 20)
+    assert [member["name"] for member in new.api("/v1/members")["members"]] == [new.name]
+
+    old.stop("agent")
+    old.install_agent(released_agent())
+    old.start("agent")
+    eventually(lambda: len(new.api("/v1/members?status=alive")["members"]) == 2)
+    eventually(lambda: "incompatible" not in new.run("chronik-agent status").text)
 
 
 @pytest.mark.nightly
@@ -211,7 +200,7 @@ def test_record_store(new_cluster):
 @pytest.mark.parametrize("older", ["server", "agent"])
 def test_exec_and_agent_of_different_releases(new_cluster, older):
     """A bootstrap, a missing volume, a return after a removal and a rebuild of unreadable data, under supervision."""
-    old = released_agent("7a37e786")
+    old = released_agent()
     cluster = new_cluster("etcd")
     (cluster.dir / "backups").mkdir()
     cluster.agent_flags = f"--backup {cluster.dir}/backups"

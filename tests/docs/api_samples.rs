@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use chronik_agent::config::FLAGS;
+use chronik_node::config::FLAGS;
 use serde_json::{Map, Value};
 
 use crate::support::{

@@ -5,7 +5,7 @@ use std::{
     ffi::OsStr,
 };
 
-use chronik_agent::config::{FLAGS, Flag};
+use chronik_node::config::{FLAGS, Flag};
 use serde_json::{Value, json};
 
 use crate::support::process::{AgentProcess, CliOutput, agent_command, run};

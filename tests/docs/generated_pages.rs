@@ -8,11 +8,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use chronik_agent::{
+use chronik_core::{
     bootstrap::{Reason, WaitCause},
-    notice::TEMPLATES,
     string_enum::StringEnum as _,
 };
+use chronik_node::notice::TEMPLATES;
 use chronik_rules::status::{Code, catalogue};
 
 use crate::support::process::AgentProcess;
@@ -86,9 +86,9 @@ fn code_sections() -> [(
             "Voter waits\n\nThese say why a server is not yet added, promoted or removed. They are `waits[].code` in \
              `GET /v1/voters`.",
             catalogue::VOTER_WAITS,
-            admission_codes(include_str!("../../src/core/admission/wait_reason.rs"))
+            admission_codes(include_str!("../../src/rules/admission/wait_reason.rs"))
                 .chain(admission_codes(include_str!(
-                    "../../src/core/admission/safeguards.rs"
+                    "../../src/rules/admission/safeguards.rs"
                 )))
                 .collect(),
         ),
@@ -96,7 +96,7 @@ fn code_sections() -> [(
             "Repair causes\n\nThese are the `cause` of a [repair](../repair.md#waits) in `next_action`, events and \
              metrics. The repair itself is automatic.",
             catalogue::REPAIR_CAUSES,
-            admission_codes(include_str!("../../src/core/admission/candidate.rs")).collect(),
+            admission_codes(include_str!("../../src/core/shared_state/repair_cause.rs")).collect(),
         ),
         (
             "Events\n\nThese are the `event` and `cause` in the log, in `monitor` and for `--on`. Changes of members \

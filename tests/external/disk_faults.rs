@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use chronik_agent::bootstrap::NodeRecord;
+use chronik_core::bootstrap::NodeRecord;
 
 use crate::{
     external::{require_commands, require_root},

@@ -16,7 +16,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use chronik_agent::wire::Key;
+use chronik_core::wire::Key;
 
 use self::attacks::AttackTarget;
 use crate::support::{

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use chronik_agent::{
+use chronik_core::{
     bootstrap::{
         Acceptance, Author, Ballot, BootstrapRecord, Certificate, ClusterId, Founder,
         FounderExpectation, GroupReport, InitialConfig, ListIndex, NodeRecord, Override,
@@ -12,8 +12,8 @@ use chronik_agent::{
     },
     node::{ClusterName, Epoch, NodeId},
     signing::{KEY_LEN, NodeKey},
-    storage::state_dir::StateDir,
 };
+use chronik_node::storage::state_dir::StateDir;
 use data_encoding::BASE64;
 use ed25519_dalek::SigningKey;
 use serde::de::DeserializeOwned;
@@ -224,7 +224,7 @@ fn malicious_agent_cannot_block_server_restart() {
         ]))
         .unwrap(),
         heard: None,
-        generation: chronik_agent::bootstrap::VoterListGeneration::default(),
+        generation: chronik_core::bootstrap::VoterListGeneration::default(),
         highest_number: Some(u16::MAX),
     };
 

@@ -75,7 +75,7 @@ struct SimHost {
     server: Option<SimServer>,
     /// Offset of the host's wall clock from the simulation's.
     skew_ms: i64,
-    has_older_gossip: bool,
+    lacks_sweeps: bool,
     /// What the next process announces, in place of the usual metadata.
     metadata: Option<Metadata>,
     process: Option<SimProcess>,
@@ -127,8 +127,8 @@ pub(crate) struct Simulation {
     pub(crate) provider_calls: u64,
     queue: SimEventQueue,
     pub(crate) rng: StdRng,
-    /// True if the hosts that are added from now on gossip like release 0.4.0.
-    pub(crate) adds_older_hosts: bool,
+    /// True if the hosts that are added from now on lack sweeps and the digests in pings, as a mutant.
+    pub(crate) adds_hosts_without_sweeps: bool,
     /// History of the membership changes that the hosts have published.
     pub(crate) history: MembershipHistory,
     /// Everything sent, in order, as a running hash.
@@ -153,7 +153,7 @@ impl Simulation {
             network: SimNetwork::default(),
             disk: SimDiskFaults::default(),
             hosts: Vec::new(),
-            adds_older_hosts: false,
+            adds_hosts_without_sweeps: false,
             by_addr: BTreeMap::new(),
             balancers: BTreeMap::new(),
             poll_mutant: None,
@@ -193,7 +193,7 @@ impl Simulation {
             bootstrap_settings: None,
             server: None,
             skew_ms: 0,
-            has_older_gossip: self.adds_older_hosts,
+            lacks_sweeps: self.adds_hosts_without_sweeps,
             metadata: None,
             process: None,
             boot: 0,

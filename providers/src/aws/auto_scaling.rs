@@ -23,7 +23,6 @@ const REPLACEMENT_PROCESSES: [&str; 4] = ["Launch", "Terminate", "HealthCheck", 
 /// An instance as its Auto Scaling group sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-#[doc(hidden)]
 pub struct GroupInstance {
     /// The group's name.
     pub group: String,
@@ -37,7 +36,6 @@ pub struct GroupInstance {
 
 /// How a group would treat the report that one of its instances is unhealthy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-#[doc(hidden)]
 pub enum GroupState {
     /// It has its desired capacity, and all its instances are healthy and in service.
     Settled,

@@ -18,7 +18,6 @@ use super::{
     spec::EcsTaskFilter,
 };
 use crate::{
-    lookup::Lookup,
     sanitize::one_line_excerpt,
     seeds::{FailureKind, Instance as InstanceInfo, Seeds},
 };
@@ -70,7 +69,7 @@ pub(crate) async fn list(
     endpoint: &AwsEndpointInfo,
     collector: &mut TagCollector,
     known: &mut KnownClusters,
-) -> Result<Lookup, AwsPollError> {
+) -> Result<Seeds, AwsPollError> {
     let mut poll = EcsTaskPoll {
         client,
         filter,
@@ -86,7 +85,7 @@ pub(crate) async fn list(
     } else {
         poll.search_account(known).await?;
     }
-    Ok(poll.listing.into_lookup())
+    Ok(poll.listing.into_seeds())
 }
 
 impl EcsTaskPoll<'_> {
@@ -263,7 +262,7 @@ impl EcsTaskListing {
     }
 
     /// Returns the recorded addresses as seeds, with warnings about the matching tasks that gave no usable address.
-    fn into_lookup(self) -> Lookup {
+    fn into_seeds(self) -> Seeds {
         let Self {
             instances,
             tasks,
@@ -287,15 +286,13 @@ impl EcsTaskListing {
         }
 
         let addrs = instances.keys().copied().collect();
-        let seeds = Seeds {
+        Seeds {
             addrs,
             valid_for: None,
             warnings,
             instances,
-        };
-        Lookup {
             launched,
-            ..Lookup::complete(seeds)
+            ..Seeds::default()
         }
     }
 }

@@ -62,7 +62,7 @@ impl HttpClient for Ec2 {
 /// Polls for instances with `data` as the responses: pages separated by zero bytes, each a status byte followed by a
 /// body. Also parses the whole input as ECS task metadata.
 pub(crate) fn poll_with_responses(data: &[u8]) -> Result<Seeds, DiscoverError> {
-    drop(region::parse_task_region(&String::from_utf8_lossy(data)));
+    drop(region::parse_task_region(data));
     let pages = data.split(|byte| *byte == 0).map(<[u8]>::to_vec).collect();
     let ec2 = Ec2 {
         pages: Arc::new(pages),

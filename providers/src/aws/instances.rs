@@ -20,9 +20,8 @@ use super::{
     spec::{AddrType, Ec2InstanceFilter},
 };
 use crate::{
-    lookup::{Coverage, Lookup},
     sanitize::one_line_excerpt,
-    seeds::{FailureKind, Instance as InstanceInfo, Seeds},
+    seeds::{Coverage, FailureKind, Instance as InstanceInfo, Seeds},
 };
 
 /// Maximum number of pages per poll. At 1000 instances per page this exceeds what an account can have, so an endpoint
@@ -62,7 +61,7 @@ pub(crate) async fn list(
     port: u16,
     endpoint: &AwsEndpointInfo,
     tags: &mut TagCollector,
-) -> Result<Lookup, AwsPollError> {
+) -> Result<Seeds, AwsPollError> {
     let request = client.describe_instances().set_filters(Some(filters(spec)));
     let mut pages = request.into_paginator().page_size(spec.page_size).send();
 
@@ -82,10 +81,7 @@ pub(crate) async fn list(
         if let Some(token) = page.next_token.filter(|token| !token.is_empty()) {
             let is_new = seen_tokens.insert(token);
             if !is_new {
-                let warning = format!(
-                    "{}: EC2 gave the same page token twice; check the endpoint and any proxy",
-                    Seeds::PARTIAL
-                );
+                let warning = "the list is partial: EC2 gave the same page token twice; check the endpoint and any proxy".to_owned();
                 // It comes first, because warnings beyond a limit are dropped.
                 listing.warnings.insert(0, warning);
                 listing.coverage = Coverage::Outage;
@@ -102,7 +98,7 @@ pub(crate) async fn list(
         }
     }
 
-    Ok(listing.into_lookup(spec.addr_type, port))
+    Ok(listing.into_seeds(spec.addr_type, port))
 }
 
 /// Lists the instances that match `spec` among the ids in `zones`. While a zone is disrupted, EC2 answers only requests
@@ -114,7 +110,7 @@ pub(crate) async fn list_by_zone(
     zones: &BTreeMap<String, Vec<String>>,
     endpoint: &AwsEndpointInfo,
     tags: &mut TagCollector,
-) -> Lookup {
+) -> Seeds {
     let mut requests = Vec::new();
     let mut request_zones = Vec::new();
     for (zone, ids) in zones {
@@ -130,10 +126,7 @@ pub(crate) async fn list_by_zone(
         coverage: Coverage::Outage,
         ..Ec2InstanceListing::default()
     };
-    listing.warnings.push(format!(
-        "{}: EC2 cannot list the whole region, so only instances in Auto Scaling groups are found",
-        Seeds::PARTIAL
-    ));
+    listing.warnings.push("the list is partial: EC2 cannot list the whole region, so only instances in Auto Scaling groups are found".to_owned());
     for (zone, result) in request_zones.into_iter().zip(results) {
         let Ok(Ok(instances)) = result else {
             listing
@@ -147,7 +140,7 @@ pub(crate) async fn list_by_zone(
         }
     }
 
-    listing.into_lookup(spec.addr_type, port)
+    listing.into_seeds(spec.addr_type, port)
 }
 
 fn collect_tags(instance: &Instance, collector: &mut TagCollector) {
@@ -326,7 +319,7 @@ impl Ec2InstanceListing {
         }
     }
 
-    fn into_lookup(mut self, addr_type: AddrType, port: u16) -> Lookup {
+    fn into_seeds(mut self, addr_type: AddrType, port: u16) -> Seeds {
         if self.without_address > 0 {
             // Instances in an IPv6-only subnet have no address in a private range: EC2 treats all their addresses as
             // public.
@@ -355,16 +348,14 @@ impl Ec2InstanceListing {
             .filter_map(|(addr, instance)| Some((*addr, *self.launched.get(&instance.id)?)))
             .collect();
 
-        let seeds = Seeds {
+        Seeds {
             addrs,
             valid_for: None,
             warnings: self.warnings,
             instances,
-        };
-        Lookup {
             coverage: self.coverage,
             launched,
-            ..Lookup::complete(seeds)
+            ..Seeds::default()
         }
     }
 }
@@ -450,7 +441,7 @@ mod tests {
             let mut listing = Ec2InstanceListing::default();
             listing.add(&instance.build(), AddrType::PrivateV4);
 
-            let lookup = listing.into_lookup(AddrType::PrivateV4, 7946);
+            let lookup = listing.into_seeds(AddrType::PrivateV4, 7946);
             assert_eq!(lookup.launched.into_values().next(), expected);
         }
     }
@@ -482,7 +473,7 @@ mod tests {
             listing.add(instance, addr_type);
         }
 
-        let seeds = listing.into_lookup(addr_type, 7946).seeds;
+        let seeds = listing.into_seeds(addr_type, 7946).seeds;
         (
             seeds.addrs.iter().map(ToString::to_string).collect(),
             seeds.warnings,
@@ -536,7 +527,7 @@ mod tests {
         let mut listing = Ec2InstanceListing::default();
         listing.add(&known.build(), AddrType::PrivateV4);
         listing.add(&bare.build(), AddrType::PrivateV4);
-        let seeds = listing.into_lookup(AddrType::PrivateV4, port).seeds;
+        let seeds = listing.into_seeds(AddrType::PrivateV4, port).seeds;
 
         let zone = Some("eu-central-1a".to_owned());
         let known = InstanceInfo {

@@ -64,7 +64,6 @@ impl Ec2Lifecycle {
     ///
     /// # Errors
     /// Instance metadata cannot be read.
-    #[doc(hidden)]
     pub async fn target_state(&self) -> Result<Option<String>, String> {
         self.read("autoscaling/target-lifecycle-state").await
     }
@@ -88,7 +87,6 @@ impl Ec2Lifecycle {
     ///
     /// # Errors
     /// A request failed.
-    #[doc(hidden)]
     pub async fn in_group(&self) -> Result<Option<GroupInstance>, String> {
         let id = self.id().await?;
         let mut instances = Self::group_instances(std::slice::from_ref(&id)).await?;
@@ -99,7 +97,6 @@ impl Ec2Lifecycle {
     ///
     /// # Errors
     /// A request failed.
-    #[doc(hidden)]
     pub async fn group_instances(
         ids: &[String],
     ) -> Result<BTreeMap<String, GroupInstance>, String> {
@@ -114,7 +111,6 @@ impl Ec2Lifecycle {
     ///
     /// # Errors
     /// A request failed.
-    #[doc(hidden)]
     pub async fn group_state(&self, instance: &str) -> Result<GroupState, String> {
         let Some(own) = self.in_group().await? else {
             return Ok(GroupState::Changing);
@@ -130,7 +126,6 @@ impl Ec2Lifecycle {
     ///
     /// # Errors
     /// A request failed.
-    #[doc(hidden)]
     pub async fn report_unhealthy(instance: &str) -> Result<(), String> {
         client()
             .await?

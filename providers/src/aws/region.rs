@@ -1,14 +1,14 @@
 //! Determines the AWS region if the spec names none, from the environment, the shared configuration files, or the
 //! platform that the agent runs on (ECS or EC2).
 
-use std::time::Duration;
+use std::{error::Error, time::Duration};
 
 use aws_config::Region;
-use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    net::TcpStream,
-    time::timeout,
-};
+use http::{Request, StatusCode, header::HOST};
+use http_body_util::{BodyExt as _, Empty, Limited};
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
+use tokio::{net::TcpStream, task::JoinSet, time::timeout};
 
 use super::{
     credentials::add_hop_limit_hint, env_and_profile::Settings, error::AwsPollError,
@@ -24,7 +24,7 @@ const ECS_METADATA: &str = "ECS_CONTAINER_METADATA_URI_V4";
 const ECS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maximum response size, in bytes. Task metadata is far smaller: a few KiB per container.
-const MAX_ECS_RESPONSE_BYTES: u64 = 1 << 20;
+const MAX_ECS_RESPONSE_BYTES: usize = 1 << 20;
 
 /// Path of the region in instance metadata.
 const METADATA_PATH: &str = "/latest/meta-data/placement/region";
@@ -128,7 +128,7 @@ async fn fetch_from_ecs() -> Option<Region> {
         Ok(Err(error)) => {
             tracing::warn!(
                 uri,
-                error,
+                %error,
                 "the ECS task's metadata does not provide the region"
             );
             None
@@ -140,9 +140,8 @@ async fn fetch_from_ecs() -> Option<Region> {
     }
 }
 
-/// Fetches the region from the task metadata endpoint. Uses HTTP/1.0, so that the response ends when the connection
-/// closes.
-async fn fetch_task_region(uri: &str) -> Result<Region, String> {
+/// Fetches the region from the task metadata endpoint. The connection is direct, whatever proxy is configured.
+async fn fetch_task_region(uri: &str) -> Result<Region, Box<dyn Error + Send + Sync>> {
     let uri: http::Uri = uri
         .parse()
         .map_err(|e| format!("{ECS_METADATA} is not a valid URL: {e}"))?;
@@ -151,37 +150,29 @@ async fn fetch_task_region(uri: &str) -> Result<Region, String> {
         .ok_or_else(|| format!("{ECS_METADATA} has no host"))?;
 
     let addr = (authority.host(), authority.port_u16().unwrap_or(80));
-    let mut stream = TcpStream::connect(addr).await.map_err(|e| e.to_string())?;
-    let request = format!(
-        "GET {}/task HTTP/1.0\r\nHost: {authority}\r\n\r\n",
-        uri.path().trim_end_matches('/')
-    );
-    stream
-        .write_all(request.as_bytes())
-        .await
-        .map_err(|e| e.to_string())?;
+    let stream = TcpStream::connect(addr).await?;
+    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+    let mut driver = JoinSet::new();
+    driver.spawn(connection);
 
-    let mut response = Vec::new();
-    stream
-        .take(MAX_ECS_RESPONSE_BYTES)
-        .read_to_end(&mut response)
-        .await
-        .map_err(|e| e.to_string())?;
-    parse_task_region(&String::from_utf8_lossy(&response))
-}
-
-/// Parses the region out of an HTTP response with the body `{"TaskARN": "arn:aws:ecs:REGION:ACCOUNT:task/…"}`.
-pub(super) fn parse_task_region(response: &str) -> Result<Region, String> {
-    let (head, body) = response
-        .split_once("\r\n\r\n")
-        .ok_or("the response is not valid HTTP")?;
-    let status = head.split_whitespace().nth(1).unwrap_or_default();
-    if status != "200" {
-        return Err(format!("HTTP {status}"));
+    let request = Request::get(format!("{}/task", uri.path().trim_end_matches('/')))
+        .header(HOST, authority.as_str())
+        .body(Empty::<&[u8]>::new())?;
+    let response = sender.send_request(request).await?;
+    if response.status() != StatusCode::OK {
+        return Err(format!("HTTP {}", response.status().as_u16()).into());
     }
 
+    let body = Limited::new(response.into_body(), MAX_ECS_RESPONSE_BYTES)
+        .collect()
+        .await?;
+    Ok(parse_task_region(&body.to_bytes())?)
+}
+
+/// Parses the region out of `{"TaskARN": "arn:aws:ecs:REGION:ACCOUNT:task/…"}`.
+pub(super) fn parse_task_region(body: &[u8]) -> Result<Region, String> {
     let task: serde_json::Value =
-        serde_json::from_str(body).map_err(|e| format!("the response is not valid JSON: {e}"))?;
+        serde_json::from_slice(body).map_err(|e| format!("the response is not valid JSON: {e}"))?;
     let arn = task["TaskARN"]
         .as_str()
         .ok_or("the response has no TaskARN")?;
@@ -197,19 +188,17 @@ mod tests {
 
     #[test]
     fn parses_region_from_task_metadata() {
-        let region_in =
-            |response: &str| parse_task_region(response).map(|region| region.to_string());
+        let region_in = |response: &str| {
+            parse_task_region(response.as_bytes()).map(|region| region.to_string())
+        };
 
-        let arn =
-            "HTTP/1.0 200 OK\r\nA: b\r\n\r\n{\"TaskARN\":\"arn:aws:ecs:eu-north-1:1:task/c/t\"}";
+        let arn = "{\"TaskARN\":\"arn:aws:ecs:eu-north-1:1:task/c/t\"}";
         assert_eq!(region_in(arn), Ok("eu-north-1".to_owned()));
 
         for (response, error) in [
-            ("", "the response is not valid HTTP"),
-            ("HTTP/1.1 404 Not Found\r\n\r\n", "HTTP 404"),
-            ("HTTP/1.1 200 OK\r\n\r\n{}", "the response has no TaskARN"),
+            ("{}", "the response has no TaskARN"),
             (
-                "HTTP/1.1 200 OK\r\n\r\n{\"TaskARN\":\"arn:aws\"}",
+                "{\"TaskARN\":\"arn:aws\"}",
                 "the TaskARN arn:aws has no region",
             ),
         ] {

@@ -16,7 +16,6 @@ use super::{
 const COMPATIBLE_REGION: &str = "us-east-1";
 
 /// What a client needs to call S3. It holds secrets, and so does not implement `Debug`.
-#[doc(hidden)]
 #[non_exhaustive]
 pub struct S3Access {
     /// The region to sign requests for.

@@ -23,9 +23,8 @@ use super::{
 use crate::{
     discover::Presence,
     expand_path::expand_path,
-    lookup::Coverage,
     registration::Registration,
-    seeds::{FailureKind, Seeds},
+    seeds::{Coverage, FailureKind, Seeds},
     spec::{
         error::SpecError,
         keys::{Keys, Schema},
@@ -146,8 +145,7 @@ impl Gce {
 
         let names = Vec::from_iter(unreachable).join(", ");
         Some(format!(
-            "{}: GCE cannot reach {names}; if no server runs there, set zone_pattern",
-            Seeds::PARTIAL
+            "the list is partial: GCE cannot reach {names}; if no server runs there, set zone_pattern"
         ))
     }
 

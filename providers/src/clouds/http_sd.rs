@@ -14,7 +14,7 @@ use super::{
 use crate::{
     address_list,
     discover::{Cadence, Discover},
-    lookup::{Lookup, LookupError, to_public},
+    failure::Failure,
     registration::{Registration, Source},
     resolve_hosts::HostNameResolver,
     secret::{Secret, SecretSource},
@@ -97,7 +97,7 @@ struct Provider {
 
 impl Provider {
     /// Downloads the address list and resolves the names in it.
-    async fn poll(&self) -> Result<Lookup, LookupError> {
+    async fn poll(&self) -> Result<Seeds, Failure> {
         let api = self.api().await?;
         let mut body = api.get(self.spec.url.clone()).await?;
 
@@ -115,7 +115,7 @@ impl Provider {
             .await
             .map_err(|error| error.map_message(invalid))?;
 
-        for warning in &mut lookup.seeds.warnings {
+        for warning in &mut lookup.warnings {
             *warning = api.quote(warning);
         }
         Ok(lookup)
@@ -150,11 +150,9 @@ impl Provider {
 #[async_trait]
 impl Discover for Provider {
     async fn discover(&self) -> Result<Seeds, DiscoverError> {
-        to_public(NAME, self.look_up_seeds().await)
-    }
-
-    async fn look_up_seeds(&self) -> Result<Lookup, LookupError> {
-        self.poll().await
+        self.poll()
+            .await
+            .map_err(|failure| failure.in_provider(NAME))
     }
 
     fn cadence(&self) -> Cadence {
@@ -162,7 +160,7 @@ impl Discover for Provider {
     }
 }
 
-impl From<ApiError> for LookupError {
+impl From<ApiError> for Failure {
     fn from(error: ApiError) -> Self {
         Self {
             kind: error.kind,

@@ -9,9 +9,8 @@ use std::{
 use azure_core::time::parse_rfc3339;
 
 use crate::{
-    lookup::{Coverage, Lookup},
     sanitize::{one_line, one_line_excerpt},
-    seeds::{Instance, Seeds},
+    seeds::{Coverage, Instance, Seeds},
 };
 
 /// The machines found so far in one poll.
@@ -77,7 +76,7 @@ impl Listing {
 
     /// Returns the addresses as seeds on `port`, sorted and without duplicates. If machines share an address, the seed
     /// is attributed to the last described one.
-    pub(super) fn into_lookup(mut self, port: u16) -> Lookup {
+    pub(super) fn into_seeds(mut self, port: u16) -> Seeds {
         if self.without_address > 0 {
             self.warnings.push(format!(
                 "{} of {} machines have no address of the requested type, which is private IPv4 by \
@@ -88,6 +87,7 @@ impl Listing {
 
         let mut seeds = Seeds {
             warnings: self.warnings,
+            coverage: self.coverage,
             ..Seeds::default()
         };
         self.addrs.sort_by_key(|(ip, _)| *ip);
@@ -100,14 +100,10 @@ impl Listing {
         }
 
         let instances = seeds.instances.iter();
-        let launched = instances
+        seeds.launched = instances
             .filter_map(|(addr, instance)| Some((*addr, *self.created.get(&instance.id)?)))
             .collect();
-        Lookup {
-            coverage: self.coverage,
-            launched,
-            ..Lookup::complete(seeds)
-        }
+        seeds
     }
 }
 
@@ -133,8 +129,8 @@ mod tests {
                 Some(created),
             );
 
-            let lookup = listing.into_lookup(7946);
-            assert_eq!(lookup.seeds.addrs.len(), 1, "{created}");
+            let lookup = listing.into_seeds(7946);
+            assert_eq!(lookup.addrs.len(), 1, "{created}");
             assert_eq!(lookup.launched.into_values().next(), expected, "{created}");
         }
     }

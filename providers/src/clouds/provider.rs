@@ -14,8 +14,8 @@ use super::{
     token::TokenSource,
 };
 use crate::{
-    discover::{Cadence, Discover, InstanceState, Presence},
-    lookup::{ListKind, Lookup, LookupError, to_public},
+    discover::{Cadence, Discover, InstanceState, ListKind, Presence},
+    failure::Failure,
     registration::Source,
     seeds::{DiscoverError, FailureKind, Seeds},
     spec::{REDACTED, error::SpecError, keys::Keys},
@@ -243,11 +243,7 @@ impl<C: Cloud> Provider<C> {
 #[async_trait]
 impl<C: Cloud> Discover for Provider<C> {
     async fn discover(&self) -> Result<Seeds, DiscoverError> {
-        to_public(C::PROVIDER, self.look_up_seeds().await)
-    }
-
-    async fn look_up_seeds(&self) -> Result<Lookup, LookupError> {
-        Ok(self.list().await?.into_lookup(self.port()))
+        Ok(self.list().await?.into_seeds(self.port()))
     }
 
     fn list_kind(&self) -> ListKind {
@@ -262,7 +258,7 @@ impl<C: Cloud> Discover for Provider<C> {
                 listing.stopped
             ));
         }
-        Ok(listing.into_lookup(self.port()).seeds)
+        Ok(listing.into_seeds(self.port()))
     }
 
     fn cadence(&self) -> Cadence {

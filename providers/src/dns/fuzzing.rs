@@ -25,7 +25,7 @@ use hickory_resolver::{
 
 use super::{
     failover::{DEFAULT_TIMEOUTS, NameServerPool},
-    into_lookup, look_up,
+    into_seeds, look_up,
     response::reject_lame,
     single_query::{Network, Transport},
     socket::normalize,
@@ -84,7 +84,7 @@ pub(crate) fn look_up_with_responses(
     let found = runtime
         .expect("a runtime without sockets")
         .block_on(look_up(&query, &servers, 7946));
-    crate::lookup::to_public(super::NAME, into_lookup(found.map_err(Into::into)))
+    into_seeds(found.map_err(Into::into))
 }
 
 /// Builds the DNS response to `query` from fuzzer input: the flags, the record counts of the three sections, and the

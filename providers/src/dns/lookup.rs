@@ -15,7 +15,7 @@ use super::{
     failover::NameServerPool,
     response::{ConclusiveDnsAnswer, MAX_ALIASES, NegativeAnswerKind, WithTtl},
 };
-use crate::lookup::Coverage;
+use crate::seeds::Coverage;
 
 /// Number of SRV targets resolved concurrently. At two queries each, this is well below dnsmasq's default limit of 150
 /// concurrent queries.

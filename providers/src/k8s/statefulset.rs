@@ -52,7 +52,6 @@ impl StatefulSet {
     ///
     /// # Errors
     /// As for [`Self::replicas`].
-    #[doc(hidden)]
     pub async fn delete_if_outdated(&mut self, ordinal: u32) -> Result<bool, DiscoverError> {
         let (client, api) = self.connect().await?;
         let access = |verb, resource| Access {

@@ -137,7 +137,6 @@ impl Cluster {
     }
 
     /// Returns true if the node `id` is one of the initial cluster members.
-    #[doc(hidden)]
     pub fn has_founder(&self, id: NodeId) -> bool {
         self.founding
             .as_ref()

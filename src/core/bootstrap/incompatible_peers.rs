@@ -23,16 +23,24 @@ impl PeerProtocolMismatch {
     /// Returns the action that makes the two agents compatible.
     pub(crate) fn remedy(self) -> &'static str {
         match self {
-            Self::Older => "upgrade the older agent",
+            Self::Older => "upgrade that agent to 0.9.0 first",
             Self::Newer => "upgrade this agent",
         }
+    }
+
+    /// Returns the error of an exchange with such a peer.
+    pub(crate) fn explain(self) -> String {
+        format!(
+            "the agent there is incompatible ({self}): {}",
+            self.remedy()
+        )
     }
 }
 
 impl fmt::Display for PeerProtocolMismatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Older => "older protocol version",
+            Self::Older => "a release before 0.9.0",
             Self::Newer => "newer protocol version",
         })
     }
@@ -63,6 +71,13 @@ impl ProtocolCheckResults {
             .any(|addr| electorate.silent.contains(addr))
     }
 
+    /// Returns the warning for an agent that already has a cluster, if any peer is incompatible.
+    pub(super) fn warning(&self) -> Option<Reason> {
+        let peers = Vec::from_iter(&self.incompatible);
+        let (details, remedy) = describe(&peers)?;
+        Some(WaitCause::PEER_REFUSED.reason(&details, remedy))
+    }
+
     /// Returns the reason to wait that names the incompatible peers, if there are any. Addresses that `electorate` does
     /// not count, such as those that an operator has declared gone, are left out.
     pub(super) fn reason(&self, electorate: &Electorate) -> Option<Reason> {
@@ -72,22 +87,26 @@ impl ProtocolCheckResults {
             .filter(|(addr, _)| electorate.silent.contains(addr))
             .collect();
 
-        // Upgrading this agent comes first, because it changes which peers are incompatible.
-        let newer_peer = peers
-            .iter()
-            .find(|(_, mismatch)| **mismatch == PeerProtocolMismatch::Newer);
-        let (_, mismatch) = newer_peer.or(peers.first())?;
+        let (details, remedy) = describe(&peers)?;
         let remedy = format!(
-            "{}; if that peer is gone or unrelated, remove it from the seeds or run \
+            "{remedy}; if that peer is gone or unrelated, remove it from the seeds or run \
              `chronik-agent bootstrap vouch --gone ADDR` (on every waiting agent if there is no \
-             gossip key)",
-            mismatch.remedy()
+             gossip key)"
         );
-
-        let names = peers
-            .iter()
-            .map(|(addr, mismatch)| format!("{addr} ({mismatch})"));
-        let details = DisplayList(names.collect()).to_string();
         Some(WaitCause::INCOMPATIBLE_PEER.reason(&details, &remedy))
     }
+}
+
+/// Returns the list of `peers` and the first step to take, unless there are none.
+fn describe(peers: &[(&SocketAddr, &PeerProtocolMismatch)]) -> Option<(String, &'static str)> {
+    // Upgrading this agent comes first, because it changes which peers are incompatible.
+    let newer_peer = peers
+        .iter()
+        .find(|(_, mismatch)| **mismatch == PeerProtocolMismatch::Newer);
+    let (_, mismatch) = newer_peer.or(peers.first())?;
+
+    let names = peers
+        .iter()
+        .map(|(addr, mismatch)| format!("{addr} ({mismatch})"));
+    Some((DisplayList(names.collect()).to_string(), mismatch.remedy()))
 }

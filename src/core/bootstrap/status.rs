@@ -45,7 +45,6 @@ pub struct Status {
 
 impl Status {
     /// Returns the fault of an agent that stays away from its cluster because its state may be a copy.
-    #[doc(hidden)]
     pub fn quarantine(&self) -> Option<&Reason> {
         self.fault
             .as_ref()
@@ -65,7 +64,6 @@ impl Status {
 
     /// Returns the cluster of the local server's data, if a recovery has replaced it. A cluster that an operator has
     /// abandoned does not count: its servers keep running, so that their data can be copied.
-    #[doc(hidden)]
     pub fn replaced_data(&self) -> Option<ClusterId> {
         let mut replaced = self
             .words
@@ -79,7 +77,6 @@ impl Status {
     }
 
     /// Returns the voter whose data the local server has, if its agent is another than `me`.
-    #[doc(hidden)]
     pub fn other_voter_with_local_data(&self, me: NodeId) -> Option<&Voter> {
         let holder = *self.holders.get(&self.server.as_ref()?.report.server_id)?;
         let mut voters = self.cluster.as_ref()?.voters.iter();

@@ -6,7 +6,6 @@ use std::{collections::BTreeSet, net::IpAddr};
 const MAX_SOURCES: usize = 64;
 
 /// The source addresses of some of the messages that have reached this node.
-#[doc(hidden)]
 #[derive(Debug, Clone, Default)]
 pub struct Callers {
     /// The sources of pings. Unlike a reply or a join, a ping is always sent to the advertised address.

@@ -289,7 +289,7 @@ impl GossipComponents {
         };
         let item = digest.encode();
 
-        // Sweeps are disabled only in simulations of release 0.4.0.
+        // Only a mutant in the simulator disables sweeps.
         let fits = ping.len() + size_of::<u16>() + item.len() <= MAX_PAYLOAD;
         if fits && self.detector.sweeps().is_enabled() {
             put_item(&item, ping);
@@ -592,8 +592,6 @@ impl GossipComponents {
     pub(super) fn poll_dial(&mut self) -> Option<Dial> {
         let (queued, content) = self.link.next_dial()?;
         let payload = match content {
-            // `checked` tells the receiver that this node checks whom it dials, so it does not decline the state as
-            // misaddressed.
             DialContent::State => {
                 let state = self.state_to_send(queued.to, queued.purpose).checked();
                 cbor::write(&Request::Exchange(state))
@@ -1060,6 +1058,11 @@ impl GossipComponents {
     ///
     /// A member has most records already. In a large cluster, it is only sent the list, and a sync follows.
     fn state_to_send(&self, to: SocketAddr, purpose: DialPurpose) -> EncodedState {
+        // An outdated agent would merge the state, and list this node. Its reply still shows when it has been upgraded.
+        if self.joining.is_incompatible(to) {
+            return EncodedState::identity_query(self.swim.me().addr());
+        }
+
         let state = self.shared_state();
 
         // Of the members that have had this address, the one that started last is most likely to answer.

@@ -534,7 +534,7 @@ impl Detector {
         out: &mut Vec<Action>,
     ) {
         let Some(known) = context.members.active_state(accused) else {
-            // Sweeps are disabled only in simulations of release 0.4.0.
+            // Only a mutant in the simulator disables sweeps.
             if self.sweeps.is_enabled() {
                 out.extend(confirm_failure(asker, accused, context));
             }

@@ -544,7 +544,7 @@ impl GossipUnderTest {
             5 => raw(u)?,
             6 => cbor::write(&Reply::Differ(
                 raw(u)?.into(),
-                None,
+                key(1).id(),
                 u.arbitrary()?,
                 Some(raw(u)?.into()),
             )),

@@ -4,7 +4,6 @@
 mod introduction;
 #[cfg(test)]
 mod model_check;
-mod older_caller;
 mod peer_compatibility;
 
 use std::{
@@ -22,11 +21,9 @@ use rand::{
 pub use self::introduction::SeedListings;
 use self::{
     introduction::{AddressSource, Introductions},
-    older_caller::OlderCallers,
     peer_compatibility::ProtocolChecks,
 };
 use super::{
-    encoding::tcp_messages::SharedState,
     inter_component_action::{Action, DialPurpose, OutboundRequest},
     output::{Event, JoinId},
     read_only_context::GossipContext,
@@ -84,7 +81,6 @@ pub(super) struct JoinState {
     /// Seeds whose latest response named another cluster.
     other_cluster: BTreeSet<SocketAddr>,
     introductions: Introductions,
-    older_callers: OlderCallers,
     protocol_checks: ProtocolChecks,
     round: Option<JoinAttempt>,
     /// Number of connections opened to join the cluster that have not finished yet, including those from earlier
@@ -134,7 +130,6 @@ impl JoinState {
             operator_addrs: BTreeMap::new(),
             introductions: Introductions::new(&cached),
             cached: cached.into_iter().collect(),
-            older_callers: OlderCallers::default(),
             undialled: BTreeSet::new(),
             own,
             aliases: BTreeSet::new(),
@@ -169,12 +164,6 @@ impl JoinState {
         self.undialled
             .extend(self.introductions.newly_listed(&listings));
         self.introductions.set_listings(listings, out);
-    }
-
-    /// Records since when this node has been the only seed. Call it after [`Self::set_seeds`].
-    pub(super) fn track_sole_seed(&mut self, now: Instant) {
-        let is_sole_seed = self.seeds.len() == 1 && self.seeds.contains(&self.own);
-        self.older_callers.set_sole_seed(is_sole_seed, now);
     }
 
     /// Dials `addrs` at an operator's request and returns the id under which `Event::JoinEnded` reports those dials.
@@ -300,26 +289,11 @@ impl JoinState {
             .accept(addr, self.source_of(addr), id, context)
     }
 
-    /// Returns true if `state`, from an agent that does not check whom it dials, must be declined.
-    ///
-    /// That is the case if it was meant for a previous holder of this node's address, unless the addresses in its
-    /// member list show that the sender belongs to this deployment.
-    pub(super) fn is_misaddressed(
-        &mut self,
-        state: &SharedState,
-        context: &GossipContext<'_>,
-    ) -> bool {
-        let has_seeds = self.seeds.iter().any(|addr| !self.is_own(*addr));
-        if !self
-            .introductions
-            .is_misaddressed(state, has_seeds, context)
-        {
-            return false;
-        }
-
-        // `accept` logs a rate-limited warning if it declines the sender.
-        let is_of_this_deployment = self.older_callers.accept(state, &self.seeds, context);
-        !is_of_this_deployment
+    /// Returns true if the agent at `addr` has shown that it is incompatible.
+    pub(super) fn is_incompatible(&self, addr: SocketAddr) -> bool {
+        self.protocol_checks
+            .incompatible()
+            .any(|(known, _)| known == addr)
     }
 
     /// Records that a connection to `addr` has reached this node.

@@ -58,7 +58,6 @@ pub struct RemoteMembers {
     /// Its members, each with true if it is alive. An isolated agent cannot tell, so none of its members are.
     pub members: Vec<(Peer, bool)>,
     /// That agent's announcement of the voters, if the agents have replaced any.
-    #[doc(hidden)]
     pub succession: Option<String>,
 }
 

@@ -476,6 +476,22 @@ impl MemberTable {
                 .is_some_and(|proof| proof.proves(peer))
     }
 
+    /// Returns true if `id` is an active member of a release that this agent refuses. A departed one stays listed.
+    pub(crate) fn runs_outdated_release(&self, id: &NodeId) -> bool {
+        self.record(id).is_some_and(|record| record.is_outdated()) && self.is_active(id)
+    }
+
+    /// Returns true if this run of `peer` is of a release that this agent refuses. `received` are the records in its
+    /// message that this node lacks.
+    pub(crate) fn is_outdated(&self, peer: &Peer, received: &[Arc<Record>]) -> bool {
+        match received.iter().find(|record| record.owner() == peer.id) {
+            Some(record) => record.is_outdated(),
+            None => self
+                .record(&peer.id)
+                .is_some_and(|record| record.life().proves(peer) && record.is_outdated()),
+        }
+    }
+
     /// Stores a node's signed statement of its start time and address until its metadata arrives.
     pub(super) fn store_proof(&mut self, proof: GenerationProof) {
         let owner = proof.owner();

@@ -106,9 +106,9 @@ impl std::fmt::Debug for Transmit {
 }
 
 /// A period of at least three probe periods in which this node has heard from nobody.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Silence {
+    /// The start of the period.
     pub began: Instant,
     /// `None` while it lasts.
     pub ended: Option<Instant>,

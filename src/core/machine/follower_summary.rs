@@ -15,11 +15,6 @@ use crate::{
 /// Time after which a follower announces a state that no live server has, so that other members can pull it. The time
 /// for which its own pull may wait is added.
 const DIVERGENCE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Minimum time between two pushes that count as a repetition. Earlier releases repeat theirs after 600 ms or more.
-const REPETITION_GAP: Duration = Duration::from_millis(500);
-/// Time for which a server announces every digest after a repeated push. Each expiry costs a mixed fleet two pushes and
-/// one more version of the record.
-const COMPATIBILITY_PERIOD: Duration = Duration::from_secs(600);
 
 /// The timers that hold back a follower's announcements.
 #[derive(Debug, Default)]
@@ -28,32 +23,12 @@ pub(super) struct FollowerSummary {
     announce_at: Option<Instant>,
     /// True if the last call to [`Self::select`] withheld the actual summary.
     is_holding_back: bool,
-    /// The withheld digest at which a push last arrived, and the time of the first such push.
-    pushed: Option<(Option<u64>, Instant)>,
-    compatible_until: Option<Instant>,
 }
 
 impl FollowerSummary {
     /// Returns true if the timer has expired, so that [`Self::select`] must be called again.
     pub(super) fn is_due(&self, now: Instant) -> bool {
         self.is_holding_back && self.announce_at.is_some_and(|at| at <= now)
-    }
-
-    /// Records a push that has arrived while this node's state had this `digest`. Earlier releases push to a member
-    /// with the server role until it announces their digest.
-    pub(super) fn record_push(&mut self, digest: Option<u64>, now: Instant) {
-        if !self.is_holding_back {
-            return;
-        }
-
-        match self.pushed {
-            Some((earlier, at)) if earlier == digest => {
-                if at + REPETITION_GAP <= now {
-                    self.compatible_until = Some(now + COMPATIBILITY_PERIOD);
-                }
-            }
-            Some(_) | None => self.pushed = Some((digest, now)),
-        }
     }
 
     /// Returns the summary to announce, given the `actual` one and the one that is `announced` now.
@@ -87,10 +62,7 @@ impl FollowerSummary {
         let must_announce = match role {
             Role::Observer => announced.cluster_id.is_some() && has_new_cluster,
             // Withdrawing a digest that is still right would only cost another version.
-            Role::Server => {
-                announced.knowledge == actual.knowledge
-                    || self.compatible_until.is_some_and(|until| now < until)
-            }
+            Role::Server => announced.knowledge == actual.knowledge,
         };
         self.is_holding_back = is_cluster_announced && !must_announce && !has_timed_out;
         if !self.is_holding_back {
@@ -117,36 +89,4 @@ fn divergence_timeout(me: NodeId, members: usize) -> Duration {
     let spread = pull_spread(members);
     let [.., turn] = *me.as_bytes();
     DIVERGENCE_TIMEOUT + spread + spread * u32::from(turn) / u32::from(u8::MAX)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::signing::fixture::key;
-
-    #[test]
-    fn server_announces_its_digest_once_a_push_is_repeated() {
-        #[expect(
-            clippy::disallowed_methods,
-            reason = "tests need an arbitrary start time"
-        )]
-        let mut now = Instant::now();
-        let mut follower = FollowerSummary::default();
-        let mut announced = BootstrapSummary::default();
-
-        // The first push at each digest may have brought the next.
-        for (digest, expected) in [(1, None), (2, None), (2, None), (2, Some(2)), (3, Some(3))] {
-            let actual = BootstrapSummary {
-                cluster_id: Some([7; 16].into()),
-                knowledge: Some(digest),
-                ..announced
-            };
-            let me = (key(0).id(), Role::Server);
-            announced = follower.select(me, (actual, announced), &Membership::default(), now);
-            assert_eq!(announced.knowledge, expected);
-
-            follower.record_push(Some(digest), now);
-            now += REPETITION_GAP;
-        }
-    }
 }

@@ -11,8 +11,8 @@ use crate::{
 
 /// What is known about the host of a voter whose data is now on this one.
 #[derive(Debug, Clone, Copy, Default)]
-#[doc(hidden)]
 pub struct FormerHost {
+    /// The evidence that the host is gone, if there is any.
     pub departure: Option<Departure>,
     /// True if its agent has named a cloud instance.
     pub is_in_cloud: bool,

@@ -43,6 +43,8 @@ const COMPATIBLE_PROTOCOLS_REPLY: &[u8] = b"\x82\x08\x82\x02\x03";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum SeedProgram {
     Older,
+    /// Speaks this protocol, but is of a release before 0.9.0.
+    Outdated,
     Newer,
     /// Rejects the request, but still speaks this agent's protocol.
     Compatible,
@@ -77,6 +79,8 @@ enum Mutant {
     ForgetsWhenDown,
     /// Injected bug: an unauthenticated response is trusted although a gossip key is configured.
     TrustsUnauthenticatedPeer,
+    /// Injected bug: the release in a peer's record is not checked.
+    IgnoresRelease,
 }
 
 fn addr(number: u8) -> SocketAddr {
@@ -118,6 +122,8 @@ struct SeedCheckModel {
     is_keyed: bool,
     program: SeedProgram,
     wire: Wire,
+    /// Answers as [`SeedProgram::Outdated`].
+    seed_agent: Gossip,
     mutant: Option<Mutant>,
 }
 
@@ -166,7 +172,13 @@ impl SeedCheckModel {
             "blue"
         };
         let wire = Wire::new(cluster.parse().unwrap(), encryption(has_key, 2));
+        let mut seed_agent = gossip(2, is_keyed, now);
+        if mutant != Some(Mutant::IgnoresRelease) {
+            seed_agent.claim_version("0.8.0");
+        }
+
         Self {
+            seed_agent,
             machine,
             now,
             is_keyed,
@@ -178,7 +190,7 @@ impl SeedCheckModel {
 
     fn is_incompatible(&self) -> bool {
         match self.program {
-            SeedProgram::Older | SeedProgram::Newer => true,
+            SeedProgram::Older | SeedProgram::Outdated | SeedProgram::Newer => true,
             SeedProgram::UnknownEnvelope | SeedProgram::Unencrypted => !self.is_keyed,
             SeedProgram::Compatible
             | SeedProgram::OlderOfOtherCluster
@@ -194,6 +206,11 @@ impl SeedCheckModel {
     fn respond(&mut self, dial: &Dial) -> Option<Bytes> {
         let reply = match self.program {
             SeedProgram::NotAnAgent => return None,
+            SeedProgram::Outdated => {
+                return self
+                    .seed_agent
+                    .handle_request(addr(1), &mut dial.frame.to_vec(), self.now);
+            }
             SeedProgram::UnknownEnvelope => return Some(Bytes::from_static(b"\xc7\x09\x04\x00")),
             SeedProgram::Unencrypted if self.wire.keyring().is_none() => {
                 return Some(wire::seal(
@@ -333,6 +350,7 @@ fn find_violation(mutant: Option<Mutant>) -> Option<(bool, SeedProgram, [Step; 3
     let traces = traces.as_flattened().as_flattened();
     let programs = [
         Older,
+        Outdated,
         Unencrypted,
         Newer,
         Compatible,
@@ -368,6 +386,7 @@ fn each_mutant_is_caught() {
         Mutant::IgnoresOpenDial,
         Mutant::ForgetsWhenDown,
         Mutant::TrustsUnauthenticatedPeer,
+        Mutant::IgnoresRelease,
     ] {
         let counterexample = find_violation(Some(mutant));
 
@@ -396,8 +415,8 @@ fn wait_reason_names_incompatible_peer_until_upgraded() {
             .iter()
             .map(ToString::to_string)
             .collect();
-        let expected = "incompatible agent at 10.0.0.2:7946 (older protocol version); it may belong to a running cluster, so no \
-                        cluster is bootstrapped: upgrade the older agent; if that peer is gone or unrelated, remove it from the \
+        let expected = "incompatible agent at 10.0.0.2:7946 (a release before 0.9.0); it may belong to a running cluster, so no \
+                        cluster is bootstrapped: upgrade that agent to 0.9.0 first; if that peer is gone or unrelated, remove it from the \
                         seeds or run `chronik-agent bootstrap vouch --gone ADDR` (on every waiting agent if there is no gossip key)";
         assert_eq!(reasons, [expected], "gossip key: {has_gossip_key}");
 

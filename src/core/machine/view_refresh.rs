@@ -39,7 +39,6 @@ macro_rules! surroundings {
     ($machine:ident) => {
         Surroundings {
             bootstrap: &$machine.bootstrap,
-            gossip: &$machine.gossip,
             membership: &$machine.membership,
             discovery: &$machine.seeds.discovery,
             has_key: $machine.gossip.keyring().is_some(),
@@ -226,7 +225,6 @@ impl Machine {
     }
 
     /// Replaces the tags that are copied from this node's cloud instance.
-    #[doc(hidden)]
     pub fn set_cloud_tags(&mut self, tags: &Tags, now: Instant) {
         if self.tags.cloud != *tags {
             self.tags.cloud.clone_from(tags);
@@ -235,13 +233,11 @@ impl Machine {
     }
 
     /// Sets or removes a reserved tag. Characters that peers would reject are escaped.
-    #[doc(hidden)]
     pub fn set_tag(&mut self, tag: ReservedTag, value: Option<&str>, now: Instant) {
         self.set_tags([(tag, value)], now);
     }
 
     /// Sets or removes several reserved tags in one version of this node's record, which every member has to verify.
-    #[doc(hidden)]
     pub fn set_tags<'a>(
         &mut self,
         tags: impl IntoIterator<Item = (ReservedTag, Option<&'a str>)>,
@@ -332,7 +328,6 @@ impl Machine {
 
     /// Returns true if this node has a vote that a waiting host can take. After [`Self::begin_handover`], the leave should
     /// wait for as long as this holds, up to [`crate::succession::HANDOVER_TIMEOUT`].
-    #[doc(hidden)]
     pub fn can_hand_over(&self) -> bool {
         let view = surroundings!(self).view(&self.voters.succession);
         view.is_some_and(|view| self.voters.succession.can_hand_over(&view))
@@ -340,7 +335,6 @@ impl Machine {
 
     /// Answers a request for this host's seat and peers. If the cluster needs a creator, this node applies for the role.
     /// Unless [`Self::is_answer_durable`], an [`Asker::Server`] must get the peers only after the next write.
-    #[doc(hidden)]
     pub fn ask_for_peers(&mut self, asker: Asker, now: Instant) -> Result<Peers, NoPeers> {
         let view = surroundings!(self).view_for_server(&self.voters.succession)?;
         let answer = self.voters.succession.peers(asker, &view, now);
@@ -375,7 +369,6 @@ impl Machine {
     ///
     /// # Errors
     /// Fails if another host has become the creator, or may have.
-    #[doc(hidden)]
     pub fn check_creation(&mut self, now: Instant) -> Result<(), NoPeers> {
         let is_about_to_create = self.voters.succession.intent.creator.was_told_to_create
             && self.bootstrap.attestation() != Attestation::HoldsData;
@@ -390,7 +383,6 @@ impl Machine {
     }
 
     /// Returns true if the record on disk shows that the local server may have started.
-    #[doc(hidden)]
     pub fn is_answer_durable(&self, peers: &Peers) -> bool {
         self.bootstrap.has_saved_start(peers.cluster_id)
     }
@@ -400,7 +392,6 @@ impl Machine {
     /// # Errors
     /// Fails without a seat or a quorum. Unless `loss` allows it, it also fails if a voter has reported data, or if
     /// another live voter is the creator.
-    #[doc(hidden)]
     pub fn order_creation(&mut self, loss: DataLoss, now: Instant) -> Result<(), CreatorRefused> {
         let view = surroundings!(self).view_for_server(&self.voters.succession)?;
         let cluster_id = view.cluster.id;
@@ -415,7 +406,6 @@ impl Machine {
     ///
     /// # Errors
     /// Fails unless the agents keep the voters of a cluster, this agent can use its state, and some host can vote.
-    #[doc(hidden)]
     pub fn renew_voters(&mut self, now: Instant) -> Result<bool, RenewalRefused> {
         let silent = self.silent_members(self.gossip.is_stale(now), now);
         let view = surroundings!(self).view(&self.voters.succession);
@@ -426,7 +416,6 @@ impl Machine {
     }
 
     /// Returns why [`Self::renew_voters`] would fail now. It is `None` while there is nothing to renew.
-    #[doc(hidden)]
     pub fn renewal_refusal(&self, now: Instant) -> Option<RenewalRefused> {
         if self.quorum().has_quorum() && !self.voter_list().lacks_majority {
             return None;
@@ -441,7 +430,6 @@ impl Machine {
     }
 
     /// Handles the answer to [`Self::inventory_request`]. One to an earlier request is ignored.
-    #[doc(hidden)]
     pub fn handle_inventory(&mut self, inventory: &Inventory, now: Instant) {
         let awaited = self.inventory_request().map(|request| request.number);
         if awaited != Some(inventory.number) {
@@ -462,7 +450,6 @@ impl Machine {
     }
 
     /// Handles the failure of the [`Self::inventory_request`] with this `number`.
-    #[doc(hidden)]
     pub fn handle_inventory_failure(&mut self, number: u64, now: Instant) {
         let awaited = self.inventory_request().map(|request| request.number);
         if awaited == Some(number) {
@@ -516,7 +503,6 @@ impl Machine {
 
     /// Gives the local data its voter's place, on an operator's word that its former host no longer runs it. Returns
     /// false unless the data waits for that.
-    #[doc(hidden)]
     pub fn declare_data_moved(&mut self, now: Instant) -> bool {
         self.bootstrap().declare_data_moved(now)
     }

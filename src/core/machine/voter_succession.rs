@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 use crate::{
     bootstrap::{Bootstrap, Cluster, Decision, Reason, Successors, Voter, VoterName},
     discovery::Discovery,
-    gossip::Gossip,
     membership::Membership,
     mode::VoterSource,
     node::{Endpoints, NodeId},
@@ -17,7 +16,6 @@ use crate::{
 #[derive(Clone, Copy)]
 pub(super) struct Surroundings<'a> {
     pub(super) bootstrap: &'a Bootstrap,
-    pub(super) gossip: &'a Gossip,
     pub(super) membership: &'a Membership,
     pub(super) discovery: &'a Discovery,
     pub(super) has_key: bool,
@@ -35,7 +33,6 @@ impl<'a> Surroundings<'a> {
         Some(SuccessionView {
             cluster,
             bootstrap: self.bootstrap,
-            gossip: self.gossip,
             membership: self.membership,
             discovery: self.discovery,
             has_key: self.has_key,

@@ -79,7 +79,6 @@ impl HeldBack {
     }
 
     /// Returns the fault that an agent announces.
-    #[doc(hidden)]
     pub fn announced_by(member: &Member) -> Option<Self> {
         let code = ReservedTag::Held.of(&member.tags)?;
         Self::ALL.into_iter().find(|held| held.code == code)

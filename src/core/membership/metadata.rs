@@ -78,7 +78,6 @@ impl Default for BootstrapSummary {
 
 impl Metadata {
     /// Returns placeholder metadata for a node whose own has not arrived yet.
-    #[doc(hidden)]
     pub fn placeholder(id: NodeId) -> Self {
         Self {
             name: id.to_string().parse().expect("a node id is a valid name"),

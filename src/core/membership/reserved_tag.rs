@@ -6,15 +6,16 @@ macro_rules! reserved_tags {
     ($($(#[$doc:meta])* $name:ident = $key:literal,)*) => {
         /// A tag that an agent sets itself. Earlier releases pass on those that they do not know.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-        #[doc(hidden)]
+        #[expect(missing_docs, reason = "`gossip/PROTOCOL.md` describes every tag")]
         pub enum ReservedTag {
             $($(#[$doc])* $name,)*
         }
 
-        #[doc(hidden)]
         impl ReservedTag {
+            /// Every reserved tag.
             pub const ALL: &[Self] = &[$(Self::$name,)*];
 
+            /// Returns the tag's key.
             pub const fn name(self) -> &'static str {
                 match self {
                     $(Self::$name => $key,)*

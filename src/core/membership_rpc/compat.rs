@@ -13,15 +13,15 @@ const ACCEPTS_DATA_LOSS: &str = " --i-will-lose-data";
 
 /// The subject of a membership request.
 #[derive(Debug, Clone, Copy)]
-#[doc(hidden)]
 pub struct ChangeTarget<'a> {
     /// The agent or member, by id or name.
     pub node: &'a str,
+    /// True if the operator accepts the loss of that member's data.
     pub accepts_data_loss: bool,
 }
 
-#[doc(hidden)]
 impl<'a> ChangeTarget<'a> {
+    /// Names a node, without consent to the loss of data.
     pub fn new(node: &'a str) -> Self {
         Self {
             node,
@@ -29,6 +29,7 @@ impl<'a> ChangeTarget<'a> {
         }
     }
 
+    /// Parses the name in a request, which may have the consent appended.
     pub fn from_wire(text: &'a str) -> Self {
         Self {
             node: text.trim_end_matches(ACCEPTS_DATA_LOSS),
@@ -52,14 +53,14 @@ impl<'a> ChangeTarget<'a> {
 }
 
 impl ChangeResult {
-    #[doc(hidden)]
+    /// Returns the answer of an agent whose server is not the leader.
     pub fn not_leader() -> Self {
         Self::of(ChangeResultKind::Waits)(NOT_LEADER[0].to_owned())
     }
 }
 
 impl ChangeResponse {
-    #[doc(hidden)]
+    /// Returns false for [`Self::not_leader`].
     pub fn is_from_leader(&self) -> bool {
         !NOT_LEADER.contains(&self.text.as_str())
     }

@@ -6,7 +6,6 @@
 use minicbor::{Decode, Encode};
 
 use crate::{
-    admission::AgentServerState,
     bootstrap::{AdmissionStatus, cbor},
     membership::Reach,
     node::NodeId,
@@ -43,7 +42,7 @@ pub(super) struct SurveyRequest {
     /// Nodes whose liveness the response should report.
     #[n(1)]
     pub(super) about: Vec<NodeId>,
-    /// The sender's shared state. Earlier releases send none.
+    /// The sender's shared state.
     #[n(2)]
     pub(super) attachment: Option<Box<Attachment>>,
 }
@@ -80,7 +79,7 @@ pub struct AgentStatusReport {
     /// it.
     #[n(4)]
     pub ways: Vec<ProbedPath>,
-    /// The sender's shared state. Earlier releases send none.
+    /// The sender's shared state.
     #[n(5)]
     pub(super) attachment: Option<Box<Attachment>>,
 }
@@ -110,8 +109,7 @@ impl AgentStatusReport {
         }
     }
 
-    /// Returns the agent's report on its host, unless it is of an earlier release.
-    #[doc(hidden)]
+    /// Returns the agent's report on its host.
     pub fn host(&self) -> Option<&HostReport> {
         self.attachment.as_ref().map(|attachment| &attachment.host)
     }
@@ -139,17 +137,6 @@ pub enum ReportedServerState {
     /// The server was started as a member and still is one, but has lost its data.
     #[n(3)]
     Lost,
-}
-
-impl From<ReportedServerState> for AgentServerState {
-    fn from(state: ReportedServerState) -> Self {
-        match state {
-            ReportedServerState::Unknown => Self::Unknown,
-            ReportedServerState::Waiting => Self::Waiting,
-            ReportedServerState::Begun => Self::Begun,
-            ReportedServerState::Lost => Self::Lost,
-        }
-    }
 }
 
 /// An operator's membership change request, forwarded from the agent that received it to the leader's agent.

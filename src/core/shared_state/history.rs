@@ -6,7 +6,8 @@
 use minicbor::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-use crate::{admission::RepairCause, bootstrap::ClusterId, node::NodeId};
+use super::repair_cause::RepairCause;
+use crate::{bootstrap::ClusterId, node::NodeId};
 
 /// Completed changes that are kept: enough for the replacement of seven voters, at four changes each.
 const MAX_DONE: usize = 32;
@@ -53,7 +54,7 @@ pub struct ChangeRecord {
     /// The member's server id. A server that is being added has none yet.
     #[n(6)]
     pub member: Option<String>,
-    /// A [repair cause](crate::admission::RepairCause::code), or one of this type's constants.
+    /// A [repair cause](RepairCause::code), or one of this type's constants.
     #[n(7)]
     pub cause: String,
     /// The name of the agent at which an operator requested the change.

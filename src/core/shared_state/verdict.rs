@@ -126,7 +126,7 @@ pub struct NextStep {
     /// The change in words, such as `replace node-3 with node-4`.
     #[n(1)]
     pub action: String,
-    /// The [code](crate::admission::RepairCause::code) of its cause.
+    /// The [code](super::RepairCause::code) of its cause.
     #[n(2)]
     pub cause: String,
     /// The time from the observation until the change is due.

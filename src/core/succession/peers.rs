@@ -16,12 +16,8 @@ use super::{
 };
 use crate::{
     bootstrap::{Attestation, ClusterId, DataLoss, ServerUse},
-    node::{NodeId, Role},
-    server_version::MinorVersion,
+    node::NodeId,
 };
-
-/// The first release whose agents keep seats, and announce what their servers were told.
-const FIRST_RELEASE_WITH_SEATS: MinorVersion = MinorVersion { major: 0, minor: 9 };
 
 /// The answer to a server whose host holds a seat.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -239,9 +235,7 @@ impl Seating<'_> {
     /// Returns true if this voter has moved, or the number of seats is outdated, while the voters stay the same.
     pub(super) fn is_outdated(&self) -> bool {
         let list = self.policy.list;
-        list.voters.contains(&self.me)
-            && self.rearrange(list) != *self.seats
-            && !list.voters.iter().any(|id| self.runs_older_release(*id))
+        list.voters.contains(&self.me) && self.rearrange(list) != *self.seats
     }
 
     /// Returns true if this node consents to the seats that `proposer` wants for the `voters` of the next list.
@@ -373,8 +367,6 @@ impl Seating<'_> {
 
         let server = if id == self.me {
             bootstrap.server_use(cluster_id)
-        } else if self.runs_older_release(id) {
-            ServerUse::Started
         } else {
             let member = self.view.membership.members.get(&id);
             member.map_or(ServerUse::Unused, |member| Notes::of(member).server)
@@ -387,16 +379,6 @@ impl Seating<'_> {
                 .departure_of(id)
                 .is_some_and(|departure| departure.permits(Consequence::ReplaceCreator)),
         }
-    }
-
-    fn runs_older_release(&self, id: NodeId) -> bool {
-        // A member whose record has not arrived yet has no version, and looks like an observer.
-        let member = self.view.membership.members.get(&id);
-        let has_record = member.is_some_and(|member| member.role == Role::Server);
-
-        let version = self.view.gossip.agent_version(id);
-        let release = version.and_then(|version| MinorVersion::parse(version));
-        has_record && id != self.me && release < Some(FIRST_RELEASE_WITH_SEATS)
     }
 
     fn departure_of(&self, id: NodeId) -> Option<Departure> {

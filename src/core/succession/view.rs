@@ -3,7 +3,6 @@
 use crate::{
     bootstrap::{Bootstrap, Cluster},
     discovery::Discovery,
-    gossip::Gossip,
     membership::Membership,
     node::NodeId,
 };
@@ -14,7 +13,6 @@ pub(crate) struct SuccessionView<'a> {
     /// The cluster according to bootstrap.
     pub(crate) cluster: &'a Cluster,
     pub(crate) bootstrap: &'a Bootstrap,
-    pub(crate) gossip: &'a Gossip,
     pub(crate) membership: &'a Membership,
     pub(crate) discovery: &'a Discovery,
     /// True if gossip is encrypted, so that every member is trusted.

@@ -325,7 +325,7 @@ impl Agent {
         // An agent in quarantine may run on a copy of another node's state, and its handlers would act on the
         // original's behalf.
         if self.clearance.quarantine().is_none() {
-            let handlers = Handler::all(&config.flags.hooks());
+            let handlers = Handler::all(&config.reactions);
             event_loop.set_handlers(Dispatcher::new(handlers.clone()));
 
             let user_events = UserEventTask::open(
@@ -447,23 +447,23 @@ fn create_handle(
     let mut handle = Handle::new(snapshots, commands);
     handle.channels = sources.channels.clone();
 
-    let has_clients = config.flags.dns.is_some() || !config.flags.hooks().is_empty();
+    let has_clients = config.dns.is_some() || !config.reactions.is_empty();
     handle.channels.has_clients.send_replace(has_clients);
 
-    let checks = OwnChecks::new(&config.flags.member.endpoint_checks);
+    let checks = OwnChecks::new(&config.member.endpoint_checks);
     handle.channels.endpoint_checks.send_replace(checks);
     handle
 }
 
 async fn bind_listeners(config: &Config) -> Result<ClientListeners, AgentError> {
     let mut listeners = http::bind(&config.http).await?;
-    if let Some(addr) = config.flags.metrics {
+    if let Some(addr) = config.metrics {
         listeners.push(http::bind_metrics(addr).await?);
     }
     Ok(ClientListeners {
         http: listeners,
         #[cfg(feature = "dns")]
-        dns: crate::dns::DnsServer::bind(config.flags.dns).await?,
+        dns: crate::dns::DnsServer::bind(config.dns).await?,
     })
 }
 

@@ -86,8 +86,8 @@ impl BootstrapResponse {
 
     /// Returns true if this host votes in a cluster that has formed, or on a list that the agents keep. `source`
     /// is `None` if it is unknown.
-    pub fn has_vote(&self, source: Option<VoterSource>) -> bool {
-        let is_kept_by_agents = self.serverless || source == Some(VoterSource::Agents);
+    pub fn has_vote(&self, source: VoterSource) -> bool {
+        let is_kept_by_agents = self.serverless || source == VoterSource::Agents;
         let has_formed = self.established || is_kept_by_agents;
         has_formed && self.me.as_ref().is_some_and(|me| me.voter)
     }
@@ -419,25 +419,13 @@ pub struct ResetRequest {
 
 /// The response to `POST /v1/bootstrap/reset`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct ResetAnswer {
-    /// The agent's new node id; null if it keeps its current id.
-    pub new_id: Option<NodeId>,
-}
-
-/// The whole response to `POST /v1/bootstrap/reset`. [`ResetAnswer`] cannot gain fields, because callers may build it
-/// with a struct literal.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(
-    rename = "ResetAnswer",
-    description = "The response to `POST /v1/bootstrap/reset`."
-)]
+#[schemars(rename = "ResetAnswer")]
 pub struct ResetResponse {
-    /// Whether the reset gave up one cluster or all bootstrap state. Some earlier agents omit it.
+    /// Whether the reset gave up one cluster or all bootstrap state.
     #[serde(default)]
     pub forgotten: Option<ResetScope>,
-    /// The rest of the response: the agent's new node id, if the reset gave it one.
-    #[serde(flatten)]
-    pub answer: ResetAnswer,
+    /// The agent's new node id; null if it keeps its current id.
+    pub new_id: Option<NodeId>,
 }
 
 /// How much of an agent's bootstrap state a reset discarded.

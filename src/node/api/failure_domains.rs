@@ -2,38 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use chronik_core::{
-    machine::zone_of, membership::datacenter, mode::VoterSource, node::NodeId, quorum::Quorum,
-};
+use chronik_core::{machine::zone_of, membership::datacenter, node::NodeId, quorum::Quorum};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::snapshot::Snapshot;
-
-/// The response to `GET /v1/quorum`.
-#[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
-#[schemars(rename = "Quorum")]
-pub(crate) struct QuorumResponse {
-    #[serde(flatten)]
-    pub(crate) quorum: super::Quorum,
-    /// Whose list of voters counts.
-    pub(crate) voter_source: VoterSource,
-    /// True if the agents have restarted their list after the loss of a majority.
-    pub(crate) voter_list_restarted: bool,
-    /// The current voters; empty before the bootstrap.
-    pub(crate) voter_list: Vec<QuorumVoter>,
-    /// The datacenters and zones that have voters.
-    pub(crate) failure_domains: Vec<FailureDomain>,
-}
-
-/// A voter, whether it is alive or not.
-#[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
-pub(crate) struct QuorumVoter {
-    /// The id of the voter's agent; null if the voter is known only by an endpoint.
-    pub(crate) id: Option<NodeId>,
-    /// The voter's human-readable name, or else its id or endpoint.
-    pub(crate) name: String,
-}
 
 /// A datacenter or a zone that has voters.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

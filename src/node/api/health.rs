@@ -1,5 +1,5 @@
 //! Evaluates the conditions of `health --for` and `GET /v1/health`. The inputs are API responses, so that the command
-//! applies the same rules to an older agent.
+//! and the route apply the same rules.
 
 use chronik_core::{escape::shown, node::NodeId, string_enum::StringEnum};
 use chronik_os::kubernetes;
@@ -9,7 +9,7 @@ use chronik_servers::{LocalServerState, ServerFlag};
 use super::{
     bootstrap::{DecisionName, Server},
     status::{ClusterStatus, Progress, ServerStatus},
-    voters::VotersResponse,
+    voters::Voters,
 };
 
 /// A condition on the local server.
@@ -68,9 +68,8 @@ pub struct HealthEvidence {
     /// The server's last report about itself.
     pub report: Option<Server>,
     /// `None` without a driver.
-    pub voters: Option<VotersResponse>,
-    /// `None` if the agent is too old to have a status.
-    pub status: Option<ClusterStatus>,
+    pub voters: Option<Voters>,
+    pub status: ClusterStatus,
 }
 
 impl HealthEvidence {
@@ -93,11 +92,9 @@ impl HealthEvidence {
             self.member_problems(what)
         };
 
-        if let Some(status) = &self.status {
-            problems.extend(progress_problems(status, what));
-            if what == HealthCheck::CaughtUp {
-                problems.extend(down_voter_problems(status));
-            }
+        problems.extend(progress_problems(&self.status, what));
+        if what == HealthCheck::CaughtUp {
+            problems.extend(down_voter_problems(&self.status));
         }
 
         if !problems.is_empty() {
@@ -146,23 +143,20 @@ impl HealthEvidence {
         let Some(response) = &self.voters else {
             return false;
         };
-        let mut members = response.voters.members.iter();
+        let mut members = response.members.iter();
         members.any(|member| member.id == Some(self.id) && !member.votes)
     }
 
     /// Returns true if the status says that a server refuses the agent's login.
     fn is_login_refused(&self) -> bool {
-        let Some(status) = &self.status else {
-            return false;
-        };
-        let mut problems = status.problems.iter();
+        let mut problems = self.status.problems.iter();
         problems.any(|problem| problem.cause.as_deref() == Some(Code::LoginRefused.as_str()))
     }
 
     /// A server that has never run proves nothing, so the cluster and its spare must be healthy. A refresh to a broken
     /// image therefore stops once the first new host is the spare.
     fn surplus_problems(&self) -> Vec<String> {
-        let problems = self.status.iter().flat_map(|status| &status.problems);
+        let problems = self.status.problems.iter();
         problems
             .filter(|problem| problem.degrades || problem.code == Code::SpareNotReady.as_str())
             .map(|problem| shown(&problem.message).into_owned())
@@ -195,7 +189,7 @@ impl HealthEvidence {
             let Some(response) = &self.voters else {
                 return Some("only an agent with --server knows whether its server leads");
             };
-            let leader = response.voters.leader.as_ref().and_then(|leader| leader.id);
+            let leader = response.leader.as_ref().and_then(|leader| leader.id);
             if leader != Some(self.id) {
                 return Some("the local server is not the leader");
             }
@@ -204,9 +198,7 @@ impl HealthEvidence {
     }
 
     fn has_only_agents(&self) -> bool {
-        self.status
-            .as_ref()
-            .is_some_and(|status| status.view.agents_only)
+        self.status.view.agents_only
     }
 
     /// Returns the result of [`Self::role_problem`] for a cluster without a server.
@@ -222,7 +214,7 @@ impl HealthEvidence {
 
     /// Returns the problem that the server's own reports show. A driver's poll is more recent than they are.
     fn reported_problem(&self) -> Option<&'static str> {
-        let mut voters = self.status.iter().flat_map(|status| &status.voters);
+        let mut voters = self.status.voters.iter();
         let has_lost_data =
             voters.any(|voter| voter.id == Some(self.id) && voter.server == ServerStatus::DataLost);
         if has_lost_data {
@@ -307,14 +299,9 @@ fn down_voter_problems(status: &ClusterStatus) -> Vec<String> {
 }
 
 /// Returns the reason why the local server is not a healthy member, if there is one.
-fn server_problem(
-    response: &VotersResponse,
-    what: HealthCheck,
-    is_learner: bool,
-) -> Option<String> {
-    let voters = &response.voters;
+fn server_problem(response: &Voters, what: HealthCheck, is_learner: bool) -> Option<String> {
     // The server does not answer the agent, or runs in another cluster. `troubles` has the agent's explanations.
-    if !voters.answers || response.state == Some(LocalServerState::WrongCluster) {
+    if !response.answers || response.state == Some(LocalServerState::WrongCluster) {
         let cause = response.troubles.join("; ");
         if cause.is_empty() {
             return Some("the server does not respond: see `chronik-agent self`".to_owned());
@@ -324,9 +311,9 @@ fn server_problem(
 
     // An etcd learner that requires a login cannot name the leader, but it reports a problem if there is none.
     let is_healthy_learner = is_learner && response.troubles.is_empty();
-    let has_leader = voters.leader.is_some() || is_healthy_learner;
+    let has_leader = response.leader.is_some() || is_healthy_learner;
     // A kind of server that need not report a status may name no leader although it has one.
-    if !has_leader && !is_leader_optional(&voters.server) {
+    if !has_leader && !is_leader_optional(&response.server) {
         return Some(
             "the server has no leader: check that it can reach a majority of the voters".to_owned(),
         );

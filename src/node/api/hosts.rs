@@ -6,7 +6,6 @@ use chronik_core::{
     membership::MemberStatus,
     node::{EndpointName, NodeId, Tags},
 };
-#[doc(hidden)]
 pub use chronik_rules::status::HostHealth;
 pub(crate) use chronik_rules::status::{HostRole, ServiceState};
 use schemars::JsonSchema;
@@ -27,10 +26,8 @@ pub struct Hosts {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Host {
     /// The id of the host's agent; null for a voter that is known only by an endpoint.
-    #[doc(hidden)]
     pub id: Option<NodeId>,
     /// The host's human-readable name.
-    #[doc(hidden)]
     pub name: String,
     /// True if this is the responding agent's host.
     #[serde(rename = "self")]
@@ -38,19 +35,14 @@ pub struct Host {
     /// The gossip address; null if the responding agent has not seen the host.
     pub(crate) addr: Option<SocketAddr>,
     /// The status of the host's agent; null if the responding agent has not seen the host.
-    #[doc(hidden)]
     pub status: Option<MemberStatus>,
     /// The state of the host's server.
-    #[doc(hidden)]
     pub server: ServerSummary,
     /// The time at which the state in `health` began; null if that is not known.
-    #[doc(hidden)]
     pub since: Option<Time>,
     /// The host's part in the cluster.
-    #[doc(hidden)]
     pub role: HostRole,
     /// The most serious state of the host's agent, server and services.
-    #[doc(hidden)]
     pub health: HostHealth,
     /// What is unusual about the host, apart from `status`, in a few words each. The wording may change.
     pub(crate) remarks: Vec<String>,
@@ -95,7 +87,6 @@ impl Hosts {
 
 impl Host {
     /// Returns the agent's status followed by the remarks, such as `alive, web failing (timeout)`.
-    #[doc(hidden)]
     pub fn summary(&self) -> String {
         let mut parts = vec![agent_word(self.status)];
         parts.extend_from_slice(&self.remarks);

@@ -1,6 +1,6 @@
 //! Defines the response to `GET /v1/notices`, which lists recent events for operators and scripts.
 
-use std::{net::SocketAddr, time::Instant};
+use std::net::SocketAddr;
 
 use chronik_core::{
     membership::{Member, MemberStatus, ReservedTag},
@@ -20,62 +20,6 @@ use crate::{
     notice::{self, user_event::UserEvent},
     snapshot::AgentStartupInfo,
 };
-
-/// The response to `GET /v1/notices`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Notices {
-    /// The sequence number of the latest event.
-    pub index: u64,
-    /// The latest events, oldest first.
-    pub notices: Vec<Notice>,
-}
-
-/// An event reported to operators, such as a member failure or the loss of quorum.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Notice {
-    /// The event's sequence number. It grows by one with each event, and jumps when the agent restarts.
-    pub number: u64,
-    /// The event type, such as `quorum-lost`.
-    pub event: String,
-    /// The severity. Events with `error` or `warn` need action.
-    pub level: String,
-    /// The time at which the event was reported.
-    pub at: Time,
-    /// The time at which the reported condition began.
-    pub since: Time,
-    /// The members and other nodes that the event concerns.
-    pub members: Vec<Subject>,
-    /// The number of voters, if the event concerns the quorum.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub voters: Option<usize>,
-    /// Number of voters that are alive.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub voters_alive: Option<usize>,
-    /// The number of voters that must be alive for a quorum.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub required: Option<usize>,
-    /// A one-sentence description of the event.
-    pub text: String,
-    /// The suggested fix; absent if no action is needed.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub remedy: Option<String>,
-}
-
-/// A node that an event concerns.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Subject {
-    /// The node's id, if known.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub id: Option<NodeId>,
-    /// The node's human-readable name.
-    pub name: String,
-    /// The node's gossip address, if it is a member.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub addr: Option<SocketAddr>,
-    /// The node's liveness status, if it is a member.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub status: Option<MemberStatus>,
-}
 
 /// The response to `GET /v1/notices`.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
@@ -102,7 +46,7 @@ pub struct Event {
     /// The time at which the reported condition began.
     pub(crate) since: Time,
     /// The members and other nodes that the event concerns.
-    members: Vec<DetailedSubject>,
+    members: Vec<Subject>,
     /// The number of voters, if the event concerns the quorum.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) voters: Option<usize>,
@@ -135,10 +79,18 @@ pub struct Event {
 
 /// A node that an event concerns.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "Subject")]
-struct DetailedSubject {
-    #[serde(flatten)]
-    subject: Subject,
+struct Subject {
+    /// The node's id, if known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    id: Option<NodeId>,
+    /// The node's human-readable name.
+    name: String,
+    /// The node's gossip address, if it is a member.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    addr: Option<SocketAddr>,
+    /// The node's liveness status, if it is a member.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    status: Option<MemberStatus>,
     /// In a member or user event: the member's tags, without the agent's internal ones.
     #[serde(skip_serializing_if = "Option::is_none")]
     tags: Option<Tags>,
@@ -187,10 +139,13 @@ pub struct SentEvent {
     pub warning: Option<String>,
 }
 
-impl DetailedSubject {
-    fn of(subject: Subject, member: Option<&Member>) -> Self {
+impl Subject {
+    fn of(subject: &notice::Subject, member: Option<&Member>) -> Self {
         Self {
-            subject,
+            id: subject.id,
+            name: subject.name.clone(),
+            addr: subject.addr,
+            status: subject.status,
             tags: member.map(visible_tags),
             endpoints: member.map(|member| member.endpoints.clone()),
             checks: member.map(check_results::results_of),
@@ -216,25 +171,23 @@ impl Event {
             ChangeAction::UpdateAddress => "update_address",
         });
 
-        let notice = Notice::of_event(event, about);
-        let members = notice
-            .members
-            .into_iter()
-            .zip(&event.subjects)
-            .map(|(shown, subject)| DetailedSubject::of(shown, event.member(subject)));
+        let members = event
+            .subjects
+            .iter()
+            .map(|subject| Subject::of(subject, event.member(subject)));
 
         Self {
-            number: notice.number,
-            event: notice.event,
-            level: notice.level,
-            at: notice.at,
-            since: notice.since,
+            number: event.number,
+            event: event.kind.word().to_owned(),
+            level: event.level.as_str().to_lowercase(),
+            at: Time::at(about, event.at),
+            since: Time::at(about, event.since),
             members: members.collect(),
-            voters: notice.voters,
-            voters_alive: notice.voters_alive,
-            required: notice.required,
-            text: notice.text,
-            remedy: notice.remedy,
+            voters: event.tally.map(|tally| tally.voters),
+            voters_alive: event.tally.map(|tally| tally.alive),
+            required: event.tally.map(|tally| tally.required),
+            text: event.sentence.clone(),
+            remedy: Some(event.remedy.clone()).filter(|remedy| !remedy.is_empty()),
             cause: event.cause.clone(),
             change: VoterChange {
                 action: action.map(str::to_owned),
@@ -244,37 +197,6 @@ impl Event {
             servers: event.servers.as_ref().map(|list| list.servers.clone()),
             user: event.user.as_ref().map(|received| received.event.clone()),
             past: event.is_past,
-        }
-    }
-}
-
-impl Notice {
-    /// Converts an internal event to its API form, using the agent's start time in `about` to compute timestamps.
-    pub fn of(notice: &notice::Notice, about: &AgentStartupInfo) -> Self {
-        Self::of_event(&notice.to_event(), about)
-    }
-
-    fn of_event(notice: &notice::Event, about: &AgentStartupInfo) -> Self {
-        let time = |at: Instant| Time::at(about, at);
-        let members = notice.subjects.iter().map(|subject| Subject {
-            id: subject.id,
-            name: subject.name.clone(),
-            addr: subject.addr,
-            status: subject.status,
-        });
-
-        Self {
-            number: notice.number,
-            event: notice.kind.word().to_owned(),
-            level: notice.level.as_str().to_lowercase(),
-            at: time(notice.at),
-            since: time(notice.since),
-            members: members.collect(),
-            voters: notice.tally.map(|tally| tally.voters),
-            voters_alive: notice.tally.map(|tally| tally.alive),
-            required: notice.tally.map(|tally| tally.required),
-            text: notice.sentence.clone(),
-            remedy: Some(notice.remedy.clone()).filter(|remedy| !remedy.is_empty()),
         }
     }
 }

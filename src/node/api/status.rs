@@ -7,9 +7,7 @@ use chronik_core::{
     mode::VoterSource,
     node::{ClusterName, NodeId},
 };
-#[doc(hidden)]
 pub use chronik_rules::status::Health;
-#[doc(hidden)]
 pub use chronik_rules::status::ServerSummary;
 pub(crate) use chronik_rules::status::{Progress, ServerStatus};
 use schemars::JsonSchema;

@@ -11,13 +11,20 @@ use super::bootstrap::Leader;
 
 /// The response to `GET /v1/voters`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "Voters")]
-#[non_exhaustive]
-pub struct VotersResponse {
-    /// The server cluster's member list.
-    #[serde(flatten)]
-    pub voters: Voters,
-    /// The state of the local server. Older agents omit it.
+pub struct Voters {
+    /// The change index for long polling. It increases whenever the local server's observed state changes.
+    pub index: u64,
+    /// The local server from which the list was read, as given in `--server`; empty in a cluster without a server.
+    pub server: String,
+    /// True if the last poll of the local server succeeded.
+    pub answers: bool,
+    /// The current leader according to the local server; null if there is none.
+    pub leader: Option<Leader>,
+    /// The server's own member list; empty if the agents do not manage membership for this kind of server.
+    pub members: Vec<Member>,
+    /// The agents whose servers are waiting to be admitted or promoted. Only the leader's agent knows them.
+    pub waits: Vec<WaitingServerEntry>,
+    /// The state of the local server; null in a cluster without a server.
     #[serde(default)]
     pub state: Option<LocalServerState>,
     /// Problems with the local server, each with its fix.
@@ -35,28 +42,10 @@ pub struct VotersResponse {
     pub data_lost: BTreeMap<String, String>,
     /// The version of each running server whose agent has reported one, keyed by name.
     #[serde(default)]
-    #[doc(hidden)]
     pub versions: BTreeMap<String, String>,
     /// The version at which an etcd cluster operates, such as `3.5`; null for other servers, or if it is unknown.
     #[serde(default)]
     pub(crate) cluster_version: Option<String>,
-}
-
-/// The member list in `GET /v1/voters`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Voters {
-    /// The change index for long polling. It increases whenever the local server's observed state changes.
-    pub index: u64,
-    /// The local server from which the list was read, as given in `--server`; empty in a cluster without a server.
-    pub server: String,
-    /// True if the last poll of the local server succeeded.
-    pub answers: bool,
-    /// The current leader according to the local server; null if there is none.
-    pub leader: Option<Leader>,
-    /// The server's own member list; empty if the agents do not manage membership for this kind of server.
-    pub members: Vec<Member>,
-    /// The agents whose servers are waiting to be admitted or promoted. Only the leader's agent knows them.
-    pub waits: Vec<WaitingServerEntry>,
 }
 
 /// An entry in the server's own member list.
@@ -91,25 +80,11 @@ pub struct WaitingServerEntry {
     pub message: String,
 }
 
-/// A request body of `POST /v1/voters/add`, `/remove` and `/replace` that accepts no loss of data.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(rename = "WishRequest")]
-pub struct VoterChangeRequest {
-    /// The agent or member to add, remove or replace, by id or name.
-    pub node: String,
-    /// The confirmation number from an earlier response that described the plan for this membership change. Sending it
-    /// executes the first step of that plan, and it is valid only once. If omitted, the request only returns a plan and
-    /// changes nothing.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub ticket: Option<u64>,
-}
-
 /// The request body of `POST /v1/voters/add`, `/remove` and `/replace`.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "WishRequest")]
-pub struct ChangeRequestBody {
+pub struct VoterChangeRequest {
     /// The agent or member to add, remove or replace, by id or name.
     pub node: String,
     /// The confirmation number from an earlier response that described the plan. Sending it executes the first step of
@@ -122,22 +97,9 @@ pub struct ChangeRequestBody {
 }
 
 /// The request body of `POST /v1/voters/recover`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct RecoverRequest {
-    /// The id or name of the agent whose server is kept. It must be the agent that receives the request.
-    pub keep: String,
-    /// True to accept the loss of all writes that were not replicated to the kept server.
-    #[serde(default)]
-    pub i_will_lose_data: bool,
-}
-
-/// The request body of `POST /v1/voters/recover`.
-// The released `RecoverRequest` cannot gain a field.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(rename = "RecoverRequest")]
-pub struct RecoverRequestBody {
+pub struct RecoverRequest {
     /// The id or name of the agent whose server is kept. It must be the agent that receives the request.
     pub keep: String,
     /// True to accept the loss of all writes that were not replicated to the kept server.

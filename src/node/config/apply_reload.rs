@@ -3,7 +3,7 @@
 use chronik_servers::ServerFlag;
 
 use super::{
-    Config, admission, error::ConfigError, flags::FLAGS, parsed_settings::ParsedFlags,
+    Config, admission, error::ConfigError, flags::FLAGS, parsed_settings::ConfigBuilder,
     replace_failed, retry_join, runtime_config_change::Change, validate,
 };
 
@@ -23,9 +23,9 @@ impl Config {
         for flag in FLAGS {
             // These are the old value, the one in effect after the reload, and the requested one. Secrets are masked in
             // them, so `differs_including_secrets` also compares the flags that can hold any.
-            let was = flag.show_parsed(&self.flags);
-            let applied = flag.show_parsed(&flags);
-            let now = flag.show_parsed(&next.flags);
+            let was = flag.show(&self.flags);
+            let applied = flag.show(&flags);
+            let now = flag.show(&next.flags);
 
             // A value that waits for a restart keeps its old origin too.
             let needs_restart =
@@ -65,11 +65,11 @@ impl Config {
 }
 
 /// Returns the `current` flags, with those that can change at run time taken from `next`.
-fn merge_reloadable(current: &ParsedFlags, next: &ParsedFlags) -> ParsedFlags {
+fn merge_reloadable(current: &ConfigBuilder, next: &ConfigBuilder) -> ConfigBuilder {
     let mut merged = current.clone();
     merged.retry_join.clone_from(&next.retry_join);
     merged.join.clone_from(&next.join);
-    merged.extra.join_names.clone_from(&next.extra.join_names);
+    merged.join_names.clone_from(&next.join_names);
     merged.tags.clone_from(&next.tags);
     merged.http_allow_hosts.clone_from(&next.http_allow_hosts);
     merged.http_token_file.clone_from(&next.http_token_file);
@@ -99,11 +99,11 @@ fn merge_reloadable(current: &ParsedFlags, next: &ParsedFlags) -> ParsedFlags {
 
 /// Returns true if `flag` is one that can contain secrets, and its value differs between the two configurations.
 /// Comparing the displayed values would miss a changed secret, because secrets are masked there.
-fn differs_including_secrets(flag: &str, one: &ParsedFlags, other: &ParsedFlags) -> bool {
+fn differs_including_secrets(flag: &str, one: &ConfigBuilder, other: &ConfigBuilder) -> bool {
     match flag {
         "retry-join" => one.retry_join != other.retry_join,
         "endpoint-check" => one.member.endpoint_checks != other.member.endpoint_checks,
-        "on" => one.hooks() != other.hooks(),
+        "on" => one.reactions != other.reactions,
         _ => false,
     }
 }
@@ -126,11 +126,11 @@ mod tests {
     }
 
     /// Returns settings in which only `flag` differs from its default.
-    fn with_changed(flag: &Flag) -> ParsedFlags {
+    fn with_changed(flag: &Flag) -> ConfigBuilder {
         // Every flag accepts at least one of these.
         let candidates = "true 3 1s 2m 10.0.0.1:1 web=:80 web=tcp decision=true /backups \
                           strict observer etcd zstd wan json debug 0186645a-4ba7-8b32-b5ad-8e5678da2ace";
-        let default = flag.show_parsed(&ParsedFlags::default());
+        let default = flag.show(&ConfigBuilder::default());
 
         for value in candidates.split(' ') {
             let given = RawFlagValues {
@@ -138,9 +138,9 @@ mod tests {
                 values: vec![value.to_owned()],
                 origin: Origin::Flag,
             };
-            let mut flags = ParsedFlags::default();
+            let mut flags = ConfigBuilder::default();
             let is_valid = (flag.set)(&mut flags, &given).is_ok();
-            if is_valid && flag.show_parsed(&flags) != default {
+            if is_valid && flag.show(&flags) != default {
                 return flags;
             }
         }
@@ -153,8 +153,8 @@ mod tests {
 
         for flag in FLAGS {
             let next = with_changed(flag);
-            let merged = merge_reloadable(&ParsedFlags::default(), &next);
-            let reloads = flag.show_parsed(&merged) == flag.show_parsed(&next);
+            let merged = merge_reloadable(&ConfigBuilder::default(), &next);
+            let reloads = flag.show(&merged) == flag.show(&next);
 
             let row = page
                 .lines()

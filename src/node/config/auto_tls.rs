@@ -7,13 +7,13 @@ use chronik_servers::{
     pki::{self, settings::TlsSettings},
 };
 
-use super::{address::EndpointFlag, error::ConfigError, parsed_settings::ParsedFlags};
+use super::{address::EndpointFlag, error::ConfigError, parsed_settings::ConfigBuilder};
 
 /// The SRV name under which etcd's clients look for TLS ports.
 const TLS_CLIENT_ENDPOINT: &str = "etcd-client-ssl";
 
 /// Rejects flags that need `--tls-ca-file` without it, and those that conflict with it.
-pub(super) fn check(flags: &ParsedFlags) -> Result<(), ConfigError> {
+pub(super) fn check(flags: &ConfigBuilder) -> Result<(), ConfigError> {
     let has_ca = flags.tls.ca_file.is_some();
     let files = &flags.server_tls;
     let has_own_files = files.ca.is_some() || files.cert.is_some() || files.key.is_some();
@@ -33,7 +33,7 @@ pub(super) fn check(flags: &ParsedFlags) -> Result<(), ConfigError> {
 }
 
 /// Names the agent's own certificate, and switches an etcd's URL to TLS.
-pub(super) fn use_certificates(flags: &mut ParsedFlags, state_dir: &Path) {
+pub(super) fn use_certificates(flags: &mut ConfigBuilder, state_dir: &Path) {
     let allows_plain = flags.tls.allows_plain;
     match &mut flags.server {
         Some(ServerFlag::Etcd(url)) => url.is_secure |= !allows_plain,
@@ -49,7 +49,7 @@ pub(super) fn use_certificates(flags: &mut ParsedFlags, state_dir: &Path) {
 }
 
 /// Announces etcd's client port under its name for TLS too.
-pub(super) fn with_tls_endpoint(mut flags: ParsedFlags) -> ParsedFlags {
+pub(super) fn with_tls_endpoint(mut flags: ConfigBuilder) -> ConfigBuilder {
     let is_etcd = matches!(flags.server, Some(ServerFlag::Etcd(_)));
     let requires_tls = flags.tls.ca_file.is_some() && !flags.tls.allows_plain;
     let is_announced = find_endpoint(&flags, TLS_CLIENT_ENDPOINT).is_some();
@@ -65,7 +65,7 @@ pub(super) fn with_tls_endpoint(mut flags: ParsedFlags) -> ParsedFlags {
     flags
 }
 
-fn find_endpoint<'a>(flags: &'a ParsedFlags, name: &str) -> Option<&'a EndpointFlag> {
+fn find_endpoint<'a>(flags: &'a ConfigBuilder, name: &str) -> Option<&'a EndpointFlag> {
     flags
         .endpoints
         .iter()

@@ -5,16 +5,7 @@ use std::{fmt, str::FromStr};
 use chronik_core::string_enum::StringEnum;
 
 use super::parse_value;
-use crate::notice::{Event, EventKind, EventName, user_event};
-
-/// An event hook: a command that runs on every event of one type.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct EventHook {
-    /// The event type that triggers the command.
-    pub event: EventName,
-    /// The command, for `sh -c`.
-    pub command: String,
-}
+use crate::notice::{Event, EventName, user_event};
 
 /// Serf's names for the events that have another one here.
 const SERF_NAMES: [(&str, &str); 4] = [
@@ -24,9 +15,9 @@ const SERF_NAMES: [(&str, &str); 4] = [
     ("member-reap", "member-removed"),
 ];
 
-/// A hook for any events. [`EventHook`] is its public view.
+/// A command that runs on the events that it lists. It is parsed from `EVENT,EVENT=COMMAND`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct AnyEventHook {
+pub struct EventHook {
     filters: Vec<EventFilter>,
     pub(crate) command: String,
 }
@@ -35,20 +26,11 @@ pub(crate) struct AnyEventHook {
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum EventFilter {
     All,
-    Kind(EventKind),
+    Kind(EventName),
     UserEvent(String),
 }
 
-impl AnyEventHook {
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        let (events, command) = split(text)?;
-        let filters = events.split(',').map(str::trim).map(EventFilter::parse);
-        Ok(Self {
-            filters: filters.collect::<Result<_, _>>()?,
-            command: command.to_owned(),
-        })
-    }
-
+impl EventHook {
     pub(crate) fn matches(&self, event: &Event) -> bool {
         match &event.user {
             Some(received) => self.matches_user_event(&received.event.name),
@@ -58,28 +40,11 @@ impl AnyEventHook {
 
     pub(crate) fn matches_user_event(&self, name: &str) -> bool {
         let by_name = EventFilter::UserEvent(name.to_owned());
-        self.matches_kind(EventKind::User) || self.filters.contains(&by_name)
+        self.matches_kind(EventName::User) || self.filters.contains(&by_name)
     }
 
-    fn matches_kind(&self, kind: EventKind) -> bool {
+    fn matches_kind(&self, kind: EventName) -> bool {
         self.filters.contains(&EventFilter::All) || self.filters.contains(&EventFilter::Kind(kind))
-    }
-
-    pub(super) fn of(hook: &EventHook) -> Self {
-        Self {
-            filters: vec![EventFilter::Kind(EventKind::Notice(hook.event))],
-            command: hook.command.clone(),
-        }
-    }
-
-    pub(super) fn to_public(&self) -> Option<EventHook> {
-        let [EventFilter::Kind(EventKind::Notice(event))] = self.filters[..] else {
-            return None;
-        };
-        Some(EventHook {
-            event,
-            command: self.command.clone(),
-        })
     }
 }
 
@@ -96,7 +61,9 @@ impl EventFilter {
         if let Some((_, ours)) = SERF_NAMES.iter().find(|(serf, _)| *serf == text) {
             return Err(format!("names Serf's event `{text}`: write `{ours}`"));
         }
-        parse_event(text).map(Self::Kind)
+        parse_value::choice(text)
+            .map(Self::Kind)
+            .map_err(|error| format!("names an event that {error}"))
     }
 }
 
@@ -114,32 +81,20 @@ impl FromStr for EventHook {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (event, command) = split(text)?;
+        let (events, command) = text
+            .split_once('=')
+            .filter(|(_, command)| !command.trim().is_empty())
+            .ok_or("is not EVENT=CMD, such as quorum-lost=/usr/local/bin/page")?;
+        let filters = events.split(',').map(str::trim).map(EventFilter::parse);
         Ok(Self {
-            event: parse_event(event)?,
+            filters: filters.collect::<Result<_, _>>()?,
             command: command.to_owned(),
         })
     }
 }
 
-fn split(text: &str) -> Result<(&str, &str), &'static str> {
-    text.split_once('=')
-        .filter(|(_, command)| !command.trim().is_empty())
-        .ok_or("is not EVENT=CMD, such as quorum-lost=/usr/local/bin/page")
-}
-
-fn parse_event<E: StringEnum>(text: &str) -> Result<E, String> {
-    parse_value::choice(text).map_err(|error| format!("names an event that {error}"))
-}
-
-/// Shows the event and the program, but not the arguments, which may contain secrets.
+/// Shows the events and the program, but not the arguments, which may contain secrets.
 impl fmt::Display for EventHook {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        AnyEventHook::of(self).fmt(f)
-    }
-}
-
-impl fmt::Display for AnyEventHook {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (program, arguments) = self
             .command
@@ -158,10 +113,10 @@ mod tests {
 
     #[test]
     fn list_selects_types_and_user_events() {
-        let hook = AnyEventHook::parse("member-updated, user:deploy=run a,b=c").unwrap();
+        let hook = str::parse::<EventHook>("member-updated, user:deploy=run a,b=c").unwrap();
 
         assert_eq!(hook.to_string(), "member-updated,user:deploy=run …");
-        assert!(hook.matches_kind(EventKind::MemberUpdated));
+        assert!(hook.matches_kind(EventName::MemberUpdated));
         assert!(hook.matches_user_event("deploy"));
         assert!(!hook.matches_user_event("deploy-db"));
     }
@@ -178,7 +133,7 @@ mod tests {
             (with_unnamed_user_event, "not a valid event name"),
             (with_empty_entry, "is not one of"),
         ] {
-            let error = AnyEventHook::parse(text).unwrap_err();
+            let error = str::parse::<EventHook>(text).unwrap_err();
 
             assert!(error.contains(expected), "{text}: {error}");
         }
@@ -188,7 +143,7 @@ mod tests {
     fn parses_hook_and_hides_its_arguments() {
         let hook: EventHook = "quorum-lost=curl -H token=x https://page".parse().unwrap();
 
-        assert_eq!(hook.event, EventName::QuorumLost);
+        assert!(hook.matches_kind(EventName::QuorumLost));
         assert_eq!(hook.to_string(), "quorum-lost=curl …");
     }
 

@@ -6,10 +6,7 @@ use chronik_core::string_enum::StringEnum as _;
 use chronik_providers::text::{abridged, unquoted};
 use chronik_servers::Kind;
 
-use super::{
-    error::ConfigError,
-    parsed_settings::{ConfigBuilder, ParsedFlags},
-};
+use super::{error::ConfigError, parsed_settings::ConfigBuilder};
 
 /// Length limit of a value, and of the problem with it, in an error message.
 const MAX_DISPLAYED_LEN: usize = 400;
@@ -27,10 +24,10 @@ pub struct Flag {
     /// any.
     pub(super) default: Option<&'static str>,
     /// A function that parses the raw values and stores the result in the builder.
-    pub(super) set: fn(&mut ParsedFlags, &RawFlagValues) -> Result<(), ConfigError>,
+    pub(super) set: fn(&mut ConfigBuilder, &RawFlagValues) -> Result<(), ConfigError>,
     /// A function that formats the value in command-line syntax, with secrets masked. Its result is empty if the flag
     /// is unset.
-    pub(super) show: fn(&ParsedFlags) -> Vec<String>,
+    pub(super) show: fn(&ConfigBuilder) -> Vec<String>,
 }
 
 /// The number and form of a flag's values, with the placeholder shown in the help text.
@@ -85,13 +82,7 @@ impl Flag {
     /// Formats this flag's value in `builder` in command-line syntax, with secrets masked. The result is empty if the
     /// flag is unset.
     pub fn show(&self, builder: &ConfigBuilder) -> Vec<String> {
-        self.show_parsed(&builder.clone().into())
-    }
-
-    /// Formats this flag's value like [`Self::show`], also for the flags that a [`ConfigBuilder`] does not hold.
-    #[doc(hidden)]
-    pub fn show_parsed(&self, flags: &ParsedFlags) -> Vec<String> {
-        (self.show)(flags)
+        (self.show)(builder)
     }
 
     /// Returns true if `values` are valid for this flag.
@@ -101,7 +92,7 @@ impl Flag {
             values: values.to_vec(),
             origin: Origin::Flag,
         };
-        (self.set)(&mut ParsedFlags::default(), &given).is_ok()
+        (self.set)(&mut ConfigBuilder::default(), &given).is_ok()
     }
 
     /// Returns the value's placeholder in the help text.

@@ -14,15 +14,15 @@ use chronik_servers::Kind;
 use super::{
     enums::{LogFormat, Profile},
     error::ConfigError,
-    event_hook::AnyEventHook,
+    event_hook::EventHook,
     flag_definition::{
         FlagArity,
         FlagValueSeparator::{Comma, InVariable},
     },
     parse_value::{self, SeedAddr},
-    parsed_settings::ParsedFlags,
+    parsed_settings::ConfigBuilder,
 };
-use crate::notice::EventKind;
+use crate::notice::EventName;
 
 pub use super::flag_definition::{Flag, Origin, RawFlagValues};
 
@@ -44,7 +44,7 @@ pub const FLAGS: &[Flag] = &[
         help: "Addresses or host names of other agents, comma-separated: short for a static --retry-join. Repeatable",
         default: None,
         set: set_join,
-        show: ParsedFlags::join_values,
+        show: ConfigBuilder::join_values,
     },
     Flag {
         name: "bootstrap-expect",
@@ -634,13 +634,8 @@ pub const FLAGS: &[Flag] = &[
                `member-joined,user:deploy`, or `*`. The command receives each event as one line of JSON on standard \
                input. Repeatable; separate values in the environment variable with `;`",
         default: None,
-        set: |flags, given| {
-            let mut hooks = flags.hooks();
-            given.store_many(&mut hooks, AnyEventHook::parse)?;
-            flags.set_hooks(hooks);
-            Ok(())
-        },
-        show: |flags| to_strings(flags.hooks()),
+        set: |flags, given| given.store_many(&mut flags.reactions, str::parse::<EventHook>),
+        show: |flags| to_strings(&flags.reactions),
     },
 ];
 
@@ -656,7 +651,7 @@ pub fn words(name: &str) -> Vec<&'static str> {
         "log-level" => vec!["error", "warn", "info", "debug", "trace", "off"],
         "seed-gate" => vec!["patient", "strict"],
         "server" => [all::<Kind>(), vec![chronik_servers::ServerFlag::API]].concat(),
-        "on" => all::<EventKind>(),
+        "on" => all::<EventName>(),
         "join-only" | "require-encryption" | "aws-report-unhealthy" => vec!["true", "false"],
         _ => vec![],
     }
@@ -702,22 +697,22 @@ fn to_strings<T: ToString>(values: impl IntoIterator<Item = T>) -> Vec<String> {
     values.into_iter().map(|value| value.to_string()).collect()
 }
 
-fn set_join(flags: &mut ParsedFlags, given: &RawFlagValues) -> Result<(), ConfigError> {
+fn set_join(flags: &mut ConfigBuilder, given: &RawFlagValues) -> Result<(), ConfigError> {
     let seeds = given.parse_all(parse_value::seed_addr)?;
 
     flags.join.clear();
-    flags.extra.join_names.clear();
+    flags.join_names.clear();
     for seed in seeds {
         match seed {
             SeedAddr::Ip(addr) => flags.join.push(addr),
-            SeedAddr::Name(name) => flags.extra.join_names.push(name),
+            SeedAddr::Name(name) => flags.join_names.push(name),
         }
     }
     Ok(())
 }
 
 /// Parses the `--retry-join` specs. An error gives a spec's position instead of its text, which may contain secrets.
-fn set_retry_join(flags: &mut ParsedFlags, given: &RawFlagValues) -> Result<(), ConfigError> {
+fn set_retry_join(flags: &mut ConfigBuilder, given: &RawFlagValues) -> Result<(), ConfigError> {
     let mut specs = Vec::new();
     for (index, text) in given.values.iter().enumerate() {
         let spec = Spec::parse(text).map_err(|error| spec_error(given, index, error))?;
@@ -769,7 +764,7 @@ fn list_mistake(text: &str, next: Option<&String>) -> Option<&'static str> {
 }
 
 /// Parses `--founders`, and rejects a repeated id or an invalid count. An empty list leaves the setting unchanged.
-fn set_founders(flags: &mut ParsedFlags, given: &RawFlagValues) -> Result<(), ConfigError> {
+fn set_founders(flags: &mut ConfigBuilder, given: &RawFlagValues) -> Result<(), ConfigError> {
     let mut founders = BTreeSet::new();
     for id in given.parse_all(|id| parse_value::parse_validated::<NodeId>(id.trim()))? {
         if !founders.insert(id) {
@@ -787,7 +782,7 @@ fn set_founders(flags: &mut ParsedFlags, given: &RawFlagValues) -> Result<(), Co
     Ok(())
 }
 
-fn set_tags(flags: &mut ParsedFlags, given: &RawFlagValues) -> Result<(), ConfigError> {
+fn set_tags(flags: &mut ConfigBuilder, given: &RawFlagValues) -> Result<(), ConfigError> {
     for (key, value) in given.parse_all(parse_value::tag)? {
         if flags.tags.contains_key(&key) {
             return Err(ConfigError::Together(format!(
@@ -891,7 +886,7 @@ mod tests {
         );
 
         for (flag, (_, sample)) in FLAGS.iter().zip(SAMPLES) {
-            let mut flags = ParsedFlags::default();
+            let mut flags = ConfigBuilder::default();
             let given = RawFlagValues {
                 flag: flag.name,
                 values: to_strings(*sample),
@@ -900,9 +895,9 @@ mod tests {
 
             (flag.set)(&mut flags, &given).unwrap();
 
-            assert_eq!(flag.show_parsed(&flags), *sample, "{}", flag.name);
+            assert_eq!(flag.show(&flags), *sample, "{}", flag.name);
             assert_ne!(
-                flag.show_parsed(&ParsedFlags::default()),
+                flag.show(&ConfigBuilder::default()),
                 *sample,
                 "{} has a sample like its default",
                 flag.name
@@ -911,8 +906,8 @@ mod tests {
             for other in FLAGS.iter().filter(|other| other.name != flag.name) {
                 let changed = format!("{} changes {}", flag.name, other.name);
                 assert_eq!(
-                    other.show_parsed(&flags),
-                    other.show_parsed(&ParsedFlags::default()),
+                    other.show(&flags),
+                    other.show(&ConfigBuilder::default()),
                     "{changed}"
                 );
             }
@@ -925,7 +920,7 @@ mod tests {
             .iter()
             .filter(|flag| matches!(flag.arity, FlagArity::Many(..) | FlagArity::Pairs(..)))
         {
-            let mut flags = ParsedFlags::default();
+            let mut flags = ConfigBuilder::default();
             let given = RawFlagValues {
                 flag: flag.name,
                 values: Vec::new(),
@@ -935,8 +930,8 @@ mod tests {
             (flag.set)(&mut flags, &given).unwrap();
 
             assert_eq!(
-                flag.show_parsed(&flags),
-                flag.show_parsed(&ParsedFlags::default()),
+                flag.show(&flags),
+                flag.show(&ConfigBuilder::default()),
                 "{}",
                 flag.name
             );

@@ -11,7 +11,7 @@ use super::{
     address::DEFAULT_GOSSIP_PORT,
     flag_definition::{Flag, RawFlagValues},
     flags::FLAGS,
-    parsed_settings::ParsedFlags,
+    parsed_settings::ConfigBuilder,
     raw_values::Options,
 };
 
@@ -26,7 +26,7 @@ const SERVICE_PORTS: &[(&str, &str)] = &[
 ];
 
 /// Returns a warning for each likely mistake. `flags` are the parsed values of `given`.
-pub(super) fn find(given: &Options, flags: &ParsedFlags) -> Vec<String> {
+pub(super) fn find(given: &Options, flags: &ConfigBuilder) -> Vec<String> {
     let mut warnings = Vec::new();
 
     for flag in FLAGS {
@@ -64,9 +64,9 @@ pub(super) fn find(given: &Options, flags: &ParsedFlags) -> Vec<String> {
 }
 
 /// Returns the likely mistakes in one flag that was given as `raw`, each phrased to follow the flag's name.
-fn flag_problems(flag: &Flag, raw: &RawFlagValues, flags: &ParsedFlags) -> Vec<String> {
+fn flag_problems(flag: &Flag, raw: &RawFlagValues, flags: &ConfigBuilder) -> Vec<String> {
     let mut problems = Vec::new();
-    let value = flag.show_parsed(flags).join(",");
+    let value = flag.show(flags).join(",");
 
     let needs_backup = matches!(
         flag.name,
@@ -119,7 +119,7 @@ fn flag_problems(flag: &Flag, raw: &RawFlagValues, flags: &ParsedFlags) -> Vec<S
 }
 
 /// Returns a warning for each endpoint whose host would lead a client to itself.
-fn endpoint_warnings(flags: &ParsedFlags) -> Vec<String> {
+fn endpoint_warnings(flags: &ConfigBuilder) -> Vec<String> {
     let is_loopback = |text: &str| ip_and_port(text).is_some_and(|(ip, _)| ip.is_loopback());
     let is_on_one_host = flags.bind.ip().is_loopback()
         || flags

@@ -8,13 +8,13 @@ use std::{
 };
 
 use chronik_core::{
-    admission::{InvalidVoterCount, VoterCount},
     bootstrap::{MOST_FOUNDERS, SeedGate},
     node::{InvalidName, TagKey, check_endpoint, check_tag_value},
     string_enum::StringEnum,
 };
 use chronik_os::spelling::{authority, ip_and_port, listener};
 use chronik_providers::{Address, Host, expand_path, nearest, parse_port, text::unquoted};
+use chronik_rules::admission::{InvalidVoterCount, VoterCount};
 use ipnet::IpNet;
 use tracing::Level;
 use tracing_subscriber::filter::Targets;

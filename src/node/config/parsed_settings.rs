@@ -1,27 +1,21 @@
 //! Defines the parsed settings from which a `Config` is built.
 
-use std::{
-    net::SocketAddr,
-    num::NonZeroU16,
-    ops::{Deref, DerefMut},
-    path::PathBuf,
-    time::Duration,
-};
+use std::{net::SocketAddr, num::NonZeroU16, path::PathBuf, time::Duration};
 
 use chronik_backup::{KeyFile, StoreUrl, source::RestoreSource};
 use chronik_core::{
-    admission::VoterCount,
     bootstrap::{ClusterId, NamedFounders, SeedGate},
     node::{ClusterName, NodeName, Role, Tags},
 };
 use chronik_providers::{Spec, SpecError};
+use chronik_rules::admission::VoterCount;
 use chronik_servers::{DEFAULT_SERVER_TIMEOUT, ServerFlag, TlsFiles, pki::settings::TlsSettings};
 use tracing_subscriber::filter::Targets;
 
 use super::{
     address::{Advertise, DEFAULT_GOSSIP_PORT, DEFAULT_HTTP_PORT, EndpointFlag, HttpAddr},
     enums::{LogFormat, Profile},
-    event_hook::{AnyEventHook, EventHook},
+    event_hook::EventHook,
     parse_value,
     replace_and_reap_timeouts::{ReapAfter, ReplaceFailed},
 };
@@ -42,6 +36,8 @@ pub struct ConfigBuilder {
     pub retry_join: Vec<Spec>,
     /// `--join`: static seed addresses.
     pub join: Vec<SocketAddr>,
+    /// `--join`: static seeds that are host names, as `NAME:PORT`.
+    pub join_names: Vec<String>,
     /// `--bootstrap-expect`: the number of servers that bootstrap the cluster.
     pub bootstrap_expect: Option<NonZeroU16>,
     /// `--founders`: the exact set of nodes that bootstrap the cluster.
@@ -99,6 +95,34 @@ pub struct ConfigBuilder {
     pub log_level: Targets,
     /// `--on`: commands to run on events.
     pub reactions: Vec<EventHook>,
+    /// `--server-timeout`; `None` means the default.
+    pub server_timeout: Option<Duration>,
+    /// `--tls-ca-file` and the flags that go with it.
+    pub tls: TlsSettings,
+    /// `--etcd-enable-auth`.
+    pub etcd_enable_auth: bool,
+    /// `--auto-defrag`.
+    pub auto_defrag: bool,
+    /// `--auto-replace`.
+    pub auto_replace: bool,
+    /// `--no-periodic-comparison`.
+    pub no_periodic_comparison: bool,
+    /// `--replace-voters`.
+    pub replace_voters: bool,
+    /// `--endpoint-check`, `--persist-tags`, `--drain-time` and `--probe-interval`.
+    pub member: MemberSettings,
+    /// `--backup` and the flags that go with it.
+    pub backup: BackupSettings,
+    /// `--statefulset`: the Kubernetes StatefulSet whose replicas set the desired number of voters.
+    pub statefulset: Option<String>,
+    /// The flags for an Auto Scaling group.
+    pub aws_hooks: AwsHooks,
+    /// `--datacenter`; `None` means the cloud's region, if a provider reports it.
+    pub datacenter: Option<String>,
+    /// `--metrics`: the address of a listener that serves only the metrics, the health checks and the usable servers.
+    pub metrics: Option<SocketAddr>,
+    /// `--dns`: the address at which the usable servers are served over DNS.
+    pub dns: Option<SocketAddr>,
 }
 
 impl Default for ConfigBuilder {
@@ -106,6 +130,7 @@ impl Default for ConfigBuilder {
         Self {
             retry_join: Vec::new(),
             join: Vec::new(),
+            join_names: Vec::new(),
             bootstrap_expect: None,
             founders: None,
             cluster_id: None,
@@ -139,74 +164,66 @@ impl Default for ConfigBuilder {
             log_format: LogFormat::Text,
             log_level: parse_value::default_log_level(),
             reactions: Vec::new(),
+            server_timeout: None,
+            tls: TlsSettings::default(),
+            etcd_enable_auth: false,
+            auto_defrag: false,
+            auto_replace: false,
+            no_periodic_comparison: false,
+            replace_voters: false,
+            member: MemberSettings::default(),
+            backup: BackupSettings::default(),
+            statefulset: None,
+            aws_hooks: AwsHooks::default(),
+            datacenter: None,
+            metrics: None,
+            dns: None,
         }
     }
-}
-
-/// The parsed value of every flag. [`ConfigBuilder`] is public and exhaustive, so new settings are added here.
-#[derive(Debug, Clone, Default)]
-pub struct ParsedFlags {
-    builder: ConfigBuilder,
-    pub(super) server_timeout: Option<Duration>,
-    pub tls: TlsSettings,
-    pub(crate) etcd_enable_auth: bool,
-    pub(crate) auto_defrag: bool,
-    pub(crate) auto_replace: bool,
-    pub(crate) no_periodic_comparison: bool,
-    pub(crate) replace_voters: bool,
-    pub member: MemberSettings,
-    pub backup: BackupSettings,
-    /// `--statefulset`: the Kubernetes StatefulSet whose replicas set the desired number of voters.
-    pub statefulset: Option<String>,
-    pub(crate) aws_hooks: AwsHooks,
-    /// `--datacenter`; `None` means the cloud's region, if a provider reports it.
-    pub(crate) datacenter: Option<String>,
-    /// `--metrics`: the address of a listener that serves only the metrics, the health checks and the usable servers.
-    pub metrics: Option<SocketAddr>,
-    /// `--dns`: the address at which the usable servers are served over DNS.
-    pub dns: Option<SocketAddr>,
-    pub(super) extra: ExtraValues,
-}
-
-/// The values of repeatable flags that do not fit their fields in [`ConfigBuilder`].
-#[derive(Debug, Clone, Default)]
-pub(super) struct ExtraValues {
-    /// The host names in `--join`, as `NAME:PORT`.
-    pub(super) join_names: Vec<String>,
-    /// The values of `--on` that [`ConfigBuilder::reactions`] cannot hold.
-    hooks: Vec<AnyEventHook>,
 }
 
 /// How the agent maintains its own entry in the member list, and checks the others.
 #[derive(Debug, Clone, Default)]
 pub struct MemberSettings {
+    /// `--endpoint-check`.
     pub endpoint_checks: Vec<EndpointCheck>,
-    pub(crate) persists_tags: bool,
-    pub(super) drain_time: Option<Duration>,
-    pub(crate) probe_interval: Option<Duration>,
+    /// `--persist-tags`.
+    pub persists_tags: bool,
+    /// `--drain-time`; `None` means the default.
+    pub drain_time: Option<Duration>,
+    /// `--probe-interval`; `None` means that of the profile.
+    pub probe_interval: Option<Duration>,
 }
 
 /// What the agent does for its Auto Scaling group.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct AwsHooks {
+pub struct AwsHooks {
     /// `--aws-lifecycle-hook`: the hook to complete once the server has left its cluster.
-    pub(crate) termination: Option<String>,
+    pub termination: Option<String>,
     /// `--aws-launch-hook`: the hook to complete once the server has caught up.
-    pub(crate) launch: Option<String>,
+    pub launch: Option<String>,
     /// `--aws-report-unhealthy`.
-    pub(crate) reports_unhealthy: bool,
+    pub reports_unhealthy: bool,
 }
 
 /// `--backup` and the flags that go with it.
 #[derive(Debug, Clone)]
 pub struct BackupSettings {
+    /// `--backup`.
     pub url: Option<StoreUrl>,
-    pub(crate) interval: Duration,
-    pub(crate) retention: Duration,
-    pub(crate) compresses: Option<bool>,
+    /// `--backup-interval`.
+    pub interval: Duration,
+    /// `--backup-retention`.
+    pub retention: Duration,
+    /// `--backup-compression`; `None` means the default for the store.
+    pub compresses: Option<bool>,
+    /// `--backup-key-file`.
     pub key_file: Option<PathBuf>,
+    /// `--backup-record-only`.
     pub is_record_only: bool,
-    pub(crate) auto_recover: bool,
+    /// `--auto-recover`.
+    pub auto_recover: bool,
+    /// `--restore-from`.
     pub restore_from: Option<RestoreSource>,
 }
 
@@ -216,6 +233,7 @@ impl BackupSettings {
             .map(|compresses| if compresses { "zstd" } else { "none" })
     }
 
+    /// Returns the file of the keys that encrypt backups.
     pub fn keys(&self) -> KeyFile {
         KeyFile::of_agent(self.key_file.clone())
     }
@@ -236,16 +254,16 @@ impl Default for BackupSettings {
     }
 }
 
-impl ParsedFlags {
+impl ConfigBuilder {
     /// Returns all values of `--join`.
     pub(super) fn join_values(&self) -> Vec<String> {
         let addrs = self.join.iter().map(ToString::to_string);
-        addrs.chain(self.extra.join_names.iter().cloned()).collect()
+        addrs.chain(self.join_names.iter().cloned()).collect()
     }
 
     /// Returns the static provider for which `--join` is short, if that flag is set.
     pub(super) fn join_spec(&self) -> Result<Option<Spec>, SpecError> {
-        if !self.extra.join_names.is_empty() {
+        if !self.join_names.is_empty() {
             return Spec::parse(&self.join_values().join(",")).map(Some);
         }
         if self.join.is_empty() {
@@ -294,45 +312,5 @@ impl ParsedFlags {
     /// Returns `--server-timeout`.
     pub(crate) fn server_timeout(&self) -> Duration {
         self.server_timeout.unwrap_or(DEFAULT_SERVER_TIMEOUT)
-    }
-
-    /// Returns all values of `--on`.
-    pub(crate) fn hooks(&self) -> Vec<AnyEventHook> {
-        self.reactions
-            .iter()
-            .map(AnyEventHook::of)
-            .chain(self.extra.hooks.iter().cloned())
-            .collect()
-    }
-
-    pub(super) fn set_hooks(&mut self, hooks: Vec<AnyEventHook>) {
-        self.reactions = hooks.iter().filter_map(AnyEventHook::to_public).collect();
-        self.extra.hooks = hooks
-            .into_iter()
-            .filter(|hook| hook.to_public().is_none())
-            .collect();
-    }
-}
-
-impl From<ConfigBuilder> for ParsedFlags {
-    fn from(builder: ConfigBuilder) -> Self {
-        Self {
-            builder,
-            ..Self::default()
-        }
-    }
-}
-
-impl Deref for ParsedFlags {
-    type Target = ConfigBuilder;
-
-    fn deref(&self) -> &ConfigBuilder {
-        &self.builder
-    }
-}
-
-impl DerefMut for ParsedFlags {
-    fn deref_mut(&mut self) -> &mut ConfigBuilder {
-        &mut self.builder
     }
 }

@@ -16,7 +16,7 @@ use super::{
         Flag, FlagArity, FlagValueSeparator, Origin, RawFlagValues, split_commas, variable,
     },
     flags::{FLAGS, heading},
-    parsed_settings::ParsedFlags,
+    parsed_settings::ConfigBuilder,
 };
 
 /// The raw values given for each flag. The command line overrides the environment, and both override the config file.
@@ -28,13 +28,12 @@ pub struct Options {
     /// `--check`: validate the configuration and exit.
     pub check: bool,
     /// `--skip-store`: the check does not contact the backup store.
-    #[doc(hidden)]
     pub skips_store: bool,
 }
 
 impl Options {
     /// Parses every given flag into `flags`, in the order of the flag table.
-    pub(super) fn apply_to(&self, flags: &mut ParsedFlags) -> Result<(), ConfigError> {
+    pub(super) fn apply_to(&self, flags: &mut ConfigBuilder) -> Result<(), ConfigError> {
         for flag in FLAGS {
             if let Some(given) = self.given.get(flag.name) {
                 (flag.set)(flags, given)?;

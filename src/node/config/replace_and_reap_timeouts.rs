@@ -14,7 +14,7 @@ impl ReplaceFailed {
     /// expected time until a second host fails. It is `never` for servers that hold data which no other server takes
     /// over.
     pub(super) fn default_for(server: Option<&ServerFlag>) -> Self {
-        let holds_own_data = server.is_some_and(|server| server.kind().facts().is_missed);
+        let holds_own_data = server.is_some_and(|server| server.kind().properties().is_missed);
         if holds_own_data {
             Self(None)
         } else {

@@ -8,9 +8,8 @@ use chronik_providers::expand_path;
 use tracing_subscriber::filter::Targets;
 
 use super::{
-    Config, ParsedFlags, error::ConfigError, file, host_defaults::Host, likely_mistakes,
-    parse_value, parsed_settings::ConfigBuilder, raw_values::Options, secret_sources,
-    unknown_variables,
+    Config, error::ConfigError, file, host_defaults::Host, likely_mistakes, parse_value,
+    parsed_settings::ConfigBuilder, raw_values::Options, secret_sources, unknown_variables,
 };
 
 /// The origin shown for a value that was overridden at run time.
@@ -107,7 +106,7 @@ impl Sources {
         warnings.extend_from_slice(&self.warnings);
 
         // An invalid value is an error, which `config` reports.
-        let mut flags = ParsedFlags::default();
+        let mut flags = ConfigBuilder::default();
         let parsed = self.merged.apply_to(&mut flags);
         if parsed.is_ok() {
             warnings.extend(likely_mistakes::find(&self.merged, &flags));
@@ -172,7 +171,7 @@ impl Sources {
 
     /// Drops the tag overrides that agree with the other sources, so that those tags follow the configuration again.
     pub(crate) fn drop_redundant_tag_overrides(&mut self) -> Result<(), ConfigError> {
-        let mut configured = ParsedFlags::default();
+        let mut configured = ConfigBuilder::default();
         self.merged.apply_to(&mut configured)?;
 
         self.overrides
@@ -189,7 +188,7 @@ impl Sources {
         // This rejects a secret that is given in place of its file, and an `env:NAME` that is unset or empty.
         secret_sources::check(&self.merged)?;
 
-        let mut flags = ParsedFlags::default();
+        let mut flags = ConfigBuilder::default();
         self.merged.apply_to(&mut flags)?;
         self.overrides.apply_to(&mut flags);
 
@@ -199,7 +198,7 @@ impl Sources {
         Ok(Config {
             origins,
             skips_store: self.merged.skips_store,
-            ..Config::from_parsed(flags, &self.host)?
+            ..Config::new(flags, &self.host)?
         })
     }
 }

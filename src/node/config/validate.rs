@@ -5,14 +5,11 @@ use std::{net::SocketAddr, num::NonZeroU16};
 use chronik_core::node::{MAX_ENDPOINTS, MAX_TAGS, Role};
 
 use super::{
-    address::HttpAddr,
-    enums::Profile,
-    error::ConfigError,
-    parsed_settings::{ConfigBuilder, ParsedFlags},
+    address::HttpAddr, enums::Profile, error::ConfigError, parsed_settings::ConfigBuilder,
 };
 
 /// Runs all consistency checks on the settings.
-pub(super) fn check(flags: &ParsedFlags) -> Result<(), ConfigError> {
+pub(super) fn check(flags: &ConfigBuilder) -> Result<(), ConfigError> {
     check_founders(flags)?;
     check_role(flags)?;
     check_single_server(flags)?;
@@ -86,7 +83,7 @@ fn check_role(flags: &ConfigBuilder) -> Result<(), ConfigError> {
 
 /// Rejects `--bootstrap-expect 1` together with `--join` or `--retry-join`, unless the agent may only join. Such an
 /// agent would immediately bootstrap a cluster of its own, without waiting for the listed agents.
-fn check_single_server(flags: &ParsedFlags) -> Result<(), ConfigError> {
+fn check_single_server(flags: &ConfigBuilder) -> Result<(), ConfigError> {
     let only_joins = flags.join_only || flags.cluster_id.is_some();
     let has_seeds = !flags.retry_join.is_empty() || !flags.join_values().is_empty();
     if flags.bootstrap_expect == Some(NonZeroU16::MIN) && has_seeds && !only_joins {
@@ -126,7 +123,7 @@ fn check_endpoints(flags: &ConfigBuilder) -> Result<(), ConfigError> {
 
 /// Checks that each `--endpoint-check` names one of the endpoints, and that no endpoint has two checks. Call it once
 /// the endpoints of `--server` have been added.
-pub(super) fn check_endpoint_checks(flags: &ParsedFlags) -> Result<(), ConfigError> {
+pub(super) fn check_endpoint_checks(flags: &ConfigBuilder) -> Result<(), ConfigError> {
     for (index, check) in flags.member.endpoint_checks.iter().enumerate() {
         let name = &check.endpoint;
         let has_endpoint = flags
@@ -151,7 +148,7 @@ pub(super) fn check_endpoint_checks(flags: &ParsedFlags) -> Result<(), ConfigErr
 }
 
 /// Rejects `--auto-replace` where it could never act.
-fn check_auto_replace(flags: &ParsedFlags) -> Result<(), ConfigError> {
+fn check_auto_replace(flags: &ConfigBuilder) -> Result<(), ConfigError> {
     if !flags.auto_replace {
         return Ok(());
     }
@@ -181,7 +178,7 @@ fn check_auto_replace(flags: &ParsedFlags) -> Result<(), ConfigError> {
 }
 
 /// Rejects `--probe-interval` with the `wan` profile, whose round trips need a longer one than the flag allows.
-fn check_probe_interval(flags: &ParsedFlags) -> Result<(), ConfigError> {
+fn check_probe_interval(flags: &ConfigBuilder) -> Result<(), ConfigError> {
     if let Some(interval) = flags.member.probe_interval
         && flags.profile == Profile::Wan
     {
@@ -195,7 +192,7 @@ fn check_probe_interval(flags: &ParsedFlags) -> Result<(), ConfigError> {
 }
 
 /// Rejects `--replace-voters` together with `--server`, on an observer, or with `--bootstrap-expect` below 3.
-fn check_replace_voters(flags: &ParsedFlags) -> Result<(), ConfigError> {
+fn check_replace_voters(flags: &ConfigBuilder) -> Result<(), ConfigError> {
     if !flags.replace_voters {
         return Ok(());
     }
@@ -286,7 +283,7 @@ fn check_ports(flags: &ConfigBuilder) -> Result<(), ConfigError> {
 
 /// Rejects `--metrics` or `--dns` on the port of another listener. Port 0 means any free port, so it never collides.
 /// An IPv4 and an IPv6 listener on the same port are accepted, because whether they collide depends on the host.
-fn check_optional_ports(flags: &ParsedFlags) -> Result<(), ConfigError> {
+fn check_optional_ports(flags: &ConfigBuilder) -> Result<(), ConfigError> {
     let mut listeners = Vec::new();
     for http in &flags.http {
         if let HttpAddr::Tcp(addr) = http {

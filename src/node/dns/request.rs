@@ -1,9 +1,11 @@
 //! Parses a DNS query (RFC 1035, 4.1).
 //!
-//! hickory's codec is not used here or for responses: the profile `release` leaves it unoptimised, and it cannot reuse
-//! encoded records. The tests compare both directions with it.
+//! Responses are not written by hickory, because it cannot reuse encoded records. The tests compare them with its codec.
 
-use hickory_proto::{op::ResponseCode, rr::RecordType};
+use hickory_proto::{
+    op::{Message, Query, ResponseCode},
+    rr::RecordType,
+};
 
 pub(super) const HEADER_LENGTH: usize = 12;
 pub(super) const MAX_LABEL_LENGTH: usize = 63;
@@ -47,20 +49,32 @@ pub(super) struct Edns {
 impl<'a> Request<'a> {
     /// Returns `None` if the message is not a query, and so must get no response.
     pub(super) fn parse(message: &'a [u8]) -> Option<Self> {
-        let mut reader = Reader(message);
-        let id = reader.number()?;
-        let flags = reader.number()?;
-        if message.len() < HEADER_LENGTH || flags & RESPONSE_FLAG != 0 {
+        let header: &[u8; HEADER_LENGTH] = message.first_chunk()?;
+        let id = u16::from_be_bytes([header[0], header[1]]);
+        let flags = u16::from_be_bytes([header[2], header[3]]);
+        if flags & RESPONSE_FLAG != 0 {
             return None;
         }
 
-        let (question, edns) = reader.sections().unwrap_or_default();
-        Some(Self {
+        let mut request = Self {
             id,
             flags,
-            question,
-            edns,
-        })
+            question: None,
+            edns: None,
+        };
+        let Ok(parsed) = Message::from_vec(message) else {
+            return Some(request);
+        };
+
+        if let [query] = parsed.queries.as_slice() {
+            request.question = Question::of(query, &message[HEADER_LENGTH..]);
+        }
+        request.edns = parsed.edns.map(|edns| Edns {
+            max_payload: edns.max_payload(),
+            version: edns.version(),
+            flags: (*edns.flags()).into(),
+        });
+        Some(request)
     }
 
     /// Returns the question, or the code with which to reject the request.
@@ -75,106 +89,30 @@ impl<'a> Request<'a> {
     }
 }
 
-/// The unread part of a message. Each method returns `None` if the message is malformed.
-struct Reader<'a>(&'a [u8]);
-
-impl<'a> Reader<'a> {
-    /// Reads the header's four counts, and the sections that follow.
-    fn sections(&mut self) -> Option<(Option<Question<'a>>, Option<Edns>)> {
-        let questions = self.number()?;
-        let mut records = 0;
-        for _ in 0..3 {
-            records += usize::from(self.number()?);
-        }
-
-        let question = match questions {
-            0 => None,
-            1 => Some(self.question()?),
-            _ => return None,
-        };
-
-        let mut edns = None;
-        for _ in 0..records {
-            self.skip_name()?;
-            let kind = RecordType::from(self.number()?);
-            // These take the place of another record's class and TTL.
-            let max_payload = self.number()?;
-            let [_, version] = self.number()?.to_be_bytes();
-            let flags = self.number()?;
-            let data_length = self.number()?;
-            self.bytes(data_length.into())?;
-
-            if kind != RecordType::OPT {
-                continue;
-            }
-            if edns.is_some() {
-                return None;
-            }
-            edns = Some(Edns {
-                max_payload,
-                version,
-                flags,
-            });
-        }
-        Some((question, edns))
-    }
-
-    /// Reads the first question, whose name has nothing before it to point to.
-    fn question(&mut self) -> Option<Question<'a>> {
-        let start = self.0;
+impl<'a> Question<'a> {
+    /// `section` begins with the encoded `query`. Returns `None` if its name is compressed, because a first question has
+    /// nothing before it to point to.
+    fn of(query: &Query, section: &'a [u8]) -> Option<Self> {
+        /// The root label, the type and the class.
+        const FIXED_LENGTH: usize = 5;
 
         let mut name = Vec::with_capacity(MAX_NAME_LENGTH);
-        loop {
-            let label = self.label()?;
-            if label.is_empty() {
-                break;
+        for label in query.name().iter() {
+            if usize::from(*section.get(name.len())?) != label.len() {
+                return None;
             }
             name.extend_from_slice(label);
             name.push(b'.');
         }
-        if name.len() >= MAX_NAME_LENGTH {
+        if section.get(name.len()) != Some(&0) {
             return None;
         }
 
-        let kind = RecordType::from(self.number()?);
-        let class = self.number()?;
-        Some(Question {
-            encoded: &start[..start.len() - self.0.len()],
+        Some(Self {
+            encoded: section.get(..name.len() + FIXED_LENGTH)?,
             name: String::from_utf8_lossy(&name).to_ascii_lowercase(),
-            kind,
-            class,
+            kind: query.query_type(),
+            class: query.query_class().into(),
         })
-    }
-
-    fn skip_name(&mut self) -> Option<()> {
-        loop {
-            let next = Self(self.0).number()?;
-            if next & POINTER_BITS == POINTER_BITS {
-                self.number()?;
-                return Some(());
-            }
-            if self.label()?.is_empty() {
-                return Some(());
-            }
-        }
-    }
-
-    fn label(&mut self) -> Option<&'a [u8]> {
-        let length = usize::from(self.bytes(1)?[0]);
-        if length > MAX_LABEL_LENGTH {
-            return None;
-        }
-        self.bytes(length)
-    }
-
-    fn number(&mut self) -> Option<u16> {
-        let bytes = self.bytes(2)?;
-        Some(u16::from_be_bytes([bytes[0], bytes[1]]))
-    }
-
-    fn bytes(&mut self, count: usize) -> Option<&'a [u8]> {
-        let (bytes, rest) = self.0.split_at_checked(count)?;
-        self.0 = rest;
-        Some(bytes)
     }
 }

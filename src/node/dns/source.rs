@@ -39,7 +39,7 @@ impl ZoneSource {
     }
 
     pub(super) fn zone(&self) -> Arc<Zone> {
-        let snapshot = self.handle.full_snapshot();
+        let snapshot = self.handle.snapshot();
         let view = snapshot.view.clone();
         let servers = &snapshot.servers;
         if let Some(built) = &*self.latest.borrow()

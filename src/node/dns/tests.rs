@@ -22,7 +22,7 @@ use super::{
     response::Transport,
     zone::{Contents, Zone},
 };
-use crate::{http::fixture, services::server_list::ServerList, snapshot::FullSnapshot};
+use crate::{http::fixture, services::server_list::ServerList, snapshot::Snapshot};
 
 const ORIGIN: &str = "chronik.internal.";
 const LOOPBACK_UDP: Transport = Transport::Udp {
@@ -355,17 +355,14 @@ fn damaged_query_gets_a_well_formed_response_or_none() {
 
 #[test]
 fn zone_is_rebuilt_only_for_a_snapshot_with_another_view() {
-    let (api, ..) = fixture::api();
+    let (api, snapshots, _) = fixture::api();
     let source = super::ZoneSource::new(ipv4(1), (*api.handle).clone());
     let zone_after = |index, view: &Arc<View>| {
-        let snapshot = FullSnapshot {
+        let snapshot = Snapshot {
             view: view.clone(),
-            ..FullSnapshot::new(fixture::snapshot(index).into())
+            ..fixture::snapshot(index)
         };
-        api.handle
-            .channels
-            .latest
-            .send_replace(Some(snapshot.into()));
+        snapshots.send_replace(snapshot.into());
         source.zone()
     };
     let one_member = Arc::new(view(1, ipv4));

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use chronik_core::admission::RepairCause;
+use chronik_core::shared_state::RepairCause;
 use chronik_rules::{defrag::Database, planner::Verdict};
 use chronik_servers::pki::finding::TlsState;
 

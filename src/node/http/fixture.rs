@@ -26,6 +26,7 @@ use super::{
 use crate::{
     config::{Config, Host, Options},
     handle::{Handle, live_config::LiveConfig},
+    services::server_list::ShownServers,
     snapshot::{AgentStartupInfo, Clock, Discovery, ProviderReport, Snapshot, StateWriteStats},
 };
 
@@ -99,6 +100,10 @@ pub(crate) fn snapshot(index: u64) -> Snapshot {
     let members = BTreeMap::from(members.map(|member| (member.id, member)));
     let membership = Membership { index, members };
     Snapshot {
+        view: Arc::default(),
+        servers: ShownServers::default(),
+        versions: Arc::default(),
+        voter_list: Default::default(),
         quorum: Arc::new(Quorum::forming(&membership, None)),
         membership: Arc::new(membership),
         founding: Arc::new(Status {

@@ -82,7 +82,7 @@ fn cluster_routes() -> Vec<Route> {
             "the members: status, address, role, tags, endpoints, round trip",
             members::get,
         )
-        .response_body::<api::VersionedMembers>()
+        .response_body::<api::Members>()
         .parameter::<Vec<MemberStatus>>("status", "Only members with one of these statuses.")
         .parameter::<Vec<Role>>("role", "Only members with one of these roles.")
         .parameter::<Vec<String>>(
@@ -121,14 +121,14 @@ fn cluster_routes() -> Vec<Route> {
             "this agent: its id, addresses and server",
             info::get_self,
         )
-        .response_body::<api::former_id::SelfResponse>()
+        .response_body::<api::LocalAgentInfo>()
         .long_poll(),
         get(
             "/v1/quorum",
             "the quorum as this agent sees it",
             quorum::get,
         )
-        .response_body::<api::failure_domains::QuorumResponse>()
+        .response_body::<api::Quorum>()
         .long_poll(),
     ]
 }
@@ -239,7 +239,7 @@ fn voter_routes() -> Vec<Route> {
              without a server, the agents that vote",
             repair::endpoint::get,
         )
-        .response_body::<api::voters::VotersResponse>()
+        .response_body::<api::voters::Voters>()
         .long_poll(),
         post(
             "/v1/voters/add",
@@ -248,7 +248,7 @@ fn voter_routes() -> Vec<Route> {
              `ticket` from the last response",
             repair::endpoint::add,
         )
-        .request_body::<api::voters::ChangeRequestBody>()
+        .request_body::<api::voters::VoterChangeRequest>()
         .response_body::<api::voters::VoterChangeResponse>(),
         post(
             "/v1/voters/remove",
@@ -256,7 +256,7 @@ fn voter_routes() -> Vec<Route> {
              returns a plan to confirm step by step, like /v1/voters/add",
             repair::endpoint::remove,
         )
-        .request_body::<api::voters::ChangeRequestBody>()
+        .request_body::<api::voters::VoterChangeRequest>()
         .response_body::<api::voters::VoterChangeResponse>(),
         post(
             "/v1/voters/replace",
@@ -264,7 +264,7 @@ fn voter_routes() -> Vec<Route> {
              returns a plan to confirm step by step, like /v1/voters/add",
             repair::endpoint::replace,
         )
-        .request_body::<api::voters::ChangeRequestBody>()
+        .request_body::<api::voters::VoterChangeRequest>()
         .response_body::<api::voters::VoterChangeResponse>(),
         post(
             "/v1/voters/renew",
@@ -278,8 +278,8 @@ fn voter_routes() -> Vec<Route> {
             "recover from quorum loss by making the local server the only voter",
             backup::voters_recover::post,
         )
-        .request_body::<api::voters::RecoverRequestBody>()
-        .response_body::<api::voters::VotersResponse>(),
+        .request_body::<api::voters::RecoverRequest>()
+        .response_body::<api::voters::Voters>(),
     ]
 }
 

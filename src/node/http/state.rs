@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     handle::{Handle, live_config::LiveConfig},
-    snapshot::{FullSnapshot, Snapshot},
+    snapshot::Snapshot,
 };
 
 /// The state passed to every request handler: a handle to the agent, and the HTTP server's shared state.
@@ -88,17 +88,6 @@ impl Api {
             }
             Some(_) | None => Ok(now),
         }
-    }
-
-    /// Like [`Self::snapshot`], for a response that also needs the private parts.
-    pub(crate) async fn full_snapshot(
-        &self,
-        query: &Query,
-        index: impl Fn(&FullSnapshot) -> u64,
-    ) -> Result<Arc<FullSnapshot>, Problem> {
-        self.snapshot(query, |_| index(&self.handle.full_snapshot()))
-            .await?;
-        Ok(self.handle.full_snapshot())
     }
 
     /// Acquires a permit for a long poll or event stream. Fails with 503 if the limit is reached.

@@ -83,7 +83,7 @@ pub(crate) enum ServersUnknown {
 
 /// The list as this agent shows it.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct ShownServers {
+pub struct ShownServers {
     /// The change index for long polling.
     pub(crate) index: u64,
     pub(crate) list: Result<Arc<ServerList>, ServersUnknown>,

@@ -47,7 +47,6 @@ impl Token {
     ///
     /// # Errors
     /// As for [`Token::read`], except that the owner is not checked.
-    #[doc(hidden)]
     pub fn read_shared(path: &Path) -> Result<Self, TokenError> {
         Self::read_from(path, AllowedOwner::Any)
     }
@@ -95,7 +94,6 @@ impl Token {
     }
 
     /// Returns the password that allows only FleetLock requests. It is valid in a URL, and does not reveal this token.
-    #[doc(hidden)]
     pub fn turn_password(&self) -> String {
         data_encoding::HEXLOWER.encode(&Sha256::digest(format!("chronik-agent turns:{}", self.0)))
     }
@@ -107,7 +105,6 @@ impl Token {
     }
 
     /// Returns the `Authorization` header value for this token.
-    #[doc(hidden)]
     pub fn bearer(&self) -> String {
         format!("Bearer {}", self.0)
     }

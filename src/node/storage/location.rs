@@ -130,7 +130,7 @@ impl Location {
             has_addr: own_ips.contains(&addr.ip()),
             endpoints,
             namespace: kubernetes::namespace(),
-            statefulset: config.flags.statefulset.clone(),
+            statefulset: config.statefulset.clone(),
         }
     }
 

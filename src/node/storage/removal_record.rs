@@ -3,7 +3,7 @@
 
 use std::io;
 
-use chronik_core::admission::VoterCount;
+use chronik_rules::admission::VoterCount;
 
 use super::files::REMOVED;
 use crate::config::Config;

@@ -120,7 +120,6 @@ impl StateDir {
     }
 
     /// Reads the node's state without the lock, which a running agent may hold.
-    #[doc(hidden)]
     pub fn peek(path: &Path) -> Option<NodeRecord> {
         Self::open_unlocked(path)?.node().ok().flatten()
     }

@@ -12,6 +12,7 @@ const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 /// What systemd takes from an environment file.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct EnvironmentFile {
+    /// The assignments that take effect.
     pub variables: BTreeMap<String, String>,
     /// What systemd ignores, or reads differently than it looks. No warning quotes the file, which holds secrets.
     pub warnings: Vec<String>,

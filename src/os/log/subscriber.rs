@@ -15,7 +15,7 @@ use tracing_subscriber::{
     util::SubscriberInitExt as _,
 };
 
-use super::{Log, former_targets};
+use super::{Log, crate_targets};
 
 /// A handle for changing the log level at run time.
 #[derive(Clone)]
@@ -124,7 +124,7 @@ where
     let hide_aws_secrets =
         filter_fn(|event| !event.target().starts_with("aws_") || *event.level() <= Level::INFO);
     // `translate` makes a filter that names former module paths apply to the current ones.
-    let (level_filter, handle) = reload::Layer::new(former_targets::translate(levels));
+    let (level_filter, handle) = reload::Layer::new(crate_targets::translate(levels));
     // These clients log every retry or credential lookup. The agent reports a failure once, with its fix.
     let hide_clients = filter_fn(|event| {
         !["kube_", "object_store", "aws_config::profile::credentials"]
@@ -140,7 +140,7 @@ where
 
     // A reload fails only if the subscriber was dropped, and it lives as long as the process.
     Levels(Arc::new(move |levels| {
-        drop(handle.reload(former_targets::translate(&levels)))
+        drop(handle.reload(crate_targets::translate(&levels)))
     }))
 }
 

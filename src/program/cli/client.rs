@@ -2,7 +2,6 @@
 
 mod early_response;
 mod keep_alive;
-mod legacy;
 
 use std::{
     fs::{self, File},
@@ -56,7 +55,7 @@ const LIVENESS_INTERVAL: Duration = Duration::from_secs(120);
 
 /// An error from a request to the agent's API.
 #[derive(Debug, thiserror::Error)]
-pub enum ClientError {
+pub(crate) enum ClientError {
     /// The connection could not be opened: nothing is listening, or the network blocks it.
     #[error("cannot reach the agent at {at}: {error}: is it running? Set its address with --http")]
     Unreachable {
@@ -99,7 +98,7 @@ pub enum ClientError {
     /// The response could not be parsed: the address belongs to another program or an incompatible version.
     #[error(
         "the response from {at} to {path} is not a chronik-agent response: \
-         {error}: set the agent's address with --http"
+         {error}: set the agent's address with --http, or upgrade an agent that is older than 0.9.0"
     )]
     NotUnderstood {
         /// The agent's address.
@@ -109,28 +108,6 @@ pub enum ClientError {
         /// The parse error.
         error: String,
     },
-}
-
-impl ClientError {
-    /// Rewords any 404 to say that the agent is too old, and suggests `fix`. It suits only a route that older agents do
-    /// not have, and that gives no 404 of its own. Other errors are unchanged.
-    pub(crate) fn explain_missing_route(self, fix: &str) -> Self {
-        let Self::Refused {
-            status: 404,
-            at,
-            path,
-            ..
-        } = self
-        else {
-            return self;
-        };
-        Self::Refused {
-            status: 404,
-            at,
-            path,
-            detail: format!("the agent is too old for this command: {fix}"),
-        }
-    }
 }
 
 impl ClientError {
@@ -211,7 +188,7 @@ impl Client {
     }
 
     /// Fetches the descriptions of the hosts for a table on a terminal. Returns `None` for any other output, which
-    /// scripts read, and if the agent has none, as before release 0.8.0.
+    /// scripts read, and if the request fails.
     pub(crate) async fn hosts_for(&self, is_terminal: bool) -> Option<api::hosts::Hosts> {
         if !is_terminal {
             return None;
@@ -225,15 +202,10 @@ impl Client {
         self.get_json(BOOTSTRAP_PEEK_PATH).await
     }
 
-    /// Returns whose list of voters counts, or `None` if the agent is too old to say.
-    pub(crate) async fn voter_source(&self) -> Result<Option<VoterSource>, ClientError> {
-        #[derive(serde::Deserialize)]
-        struct Response {
-            voter_source: Option<VoterSource>,
-        }
-
-        let response: Response = self.get_json("/v1/quorum").await?;
-        Ok(response.voter_source)
+    /// Returns whose list of voters counts.
+    pub(crate) async fn voter_source(&self) -> Result<VoterSource, ClientError> {
+        let quorum: api::Quorum = self.get_json("/v1/quorum").await?;
+        Ok(quorum.voter_source)
     }
 
     pub(crate) async fn post<T: DeserializeOwned>(
@@ -362,16 +334,14 @@ impl Client {
         self.parse(path, &response)
     }
 
-    /// Parses the JSON response from `path`, falling back to the schema of the first release.
+    /// Parses the JSON response from `path`.
     pub(crate) fn parse<T: DeserializeOwned>(
         &self,
         path: &str,
         response: &RawApiResponse,
     ) -> Result<T, ClientError> {
-        serde_json::from_slice(&response.body).or_else(|error| {
-            legacy::parse_with_defaults(path, &response.body)
-                .ok_or_else(|| self.invalid_response(path, error.to_string()))
-        })
+        serde_json::from_slice(&response.body)
+            .map_err(|error| self.invalid_response(path, error.to_string()))
     }
 
     pub(crate) fn invalid_response(&self, path: &str, error: String) -> ClientError {
@@ -382,8 +352,6 @@ impl Client {
         }
     }
 
-    /// Sends a request to the agent. If an older agent rejects an optional query key or JSON field as unknown, sends
-    /// the request again without it.
     async fn request(
         &self,
         method: Method,
@@ -391,29 +359,7 @@ impl Client {
         body: Bytes,
         wait: Duration,
     ) -> Result<RawApiResponse, ClientError> {
-        let mut path = path.to_owned();
-        let mut body = body;
-        loop {
-            let result = self
-                .send(method.clone(), &path, body.clone().into(), wait)
-                .await;
-            let Err(ClientError::Refused {
-                status: 400,
-                detail,
-                ..
-            }) = &result
-            else {
-                return result;
-            };
-
-            let Some((reduced_path, reduced_body)) =
-                legacy::strip_unsupported(&path, &body, detail)
-            else {
-                return result;
-            };
-            path = reduced_path;
-            body = reduced_body;
-        }
+        self.send(method, path, body.into(), wait).await
     }
 
     /// Sends one request and reads the whole response, within `wait` plus the response timeout.

@@ -1,38 +1,37 @@
 //! Defines the command line and runs its subcommands. Those of the sidecar have their modules here.
 
 pub(crate) mod backup;
-pub mod bootstrap;
+pub(crate) mod bootstrap;
 pub(crate) mod clone;
-pub mod completions_and_man;
-pub mod config_and_tags;
+pub(crate) mod completions_and_man;
+pub(crate) mod config_and_tags;
 pub(crate) mod copy_binary;
-pub mod debug;
-pub mod demo;
-pub mod discover;
+pub(crate) mod debug;
+pub(crate) mod demo;
+pub(crate) mod discover;
 mod drain;
 pub(crate) mod event;
-pub mod forget;
-pub mod join_leave;
+pub(crate) mod forget;
+pub(crate) mod join_leave;
 pub(crate) mod keygen;
-pub mod keys;
+pub(crate) mod keys;
 pub(crate) mod maintenance;
-pub mod members;
-pub mod monitor;
-pub mod reachability;
-pub mod rtt;
+pub(crate) mod members;
+pub(crate) mod monitor;
+pub(crate) mod reachability;
+pub(crate) mod rtt;
 pub(crate) mod servers;
-pub mod show_endpoint;
+pub(crate) mod show_endpoint;
 pub(crate) mod status;
 pub(crate) mod tls;
-pub mod voters;
-pub mod wait;
+pub(crate) mod voters;
+pub(crate) mod wait;
 
 use std::{ffi::OsString, io, path::Path};
 
 use chronik_node::config::{self, Options};
 use chronik_os::environment_file::{self, EnvironmentFile};
 use clap::{ArgMatches, Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
-use futures_util::future::LocalBoxFuture;
 
 use self::{
     backup::BackupArgs, clone::CloneArgs, copy_binary::CopyBinaryArgs,
@@ -44,8 +43,6 @@ use super::{
     output::{Completion, Outcome, Output, wait_progress},
 };
 use crate::setup;
-
-pub use crate::compat::cli_commands::*;
 
 /// Discovery and bootstrap sidecar for clustered servers that also repairs the cluster.
 #[derive(Debug, Parser)]
@@ -59,18 +56,18 @@ pub use crate::compat::cli_commands::*;
                   Exit codes: 0 done, 1 failed, 2 nothing matched, 3 timed out, \
                   4 a provider failed, 5 degraded, 64 invalid usage or configuration."
 )]
-pub struct Cli {
+struct Cli {
     /// The subcommand to run instead of the agent.
     #[command(subcommand)]
-    pub command: Option<Command>,
+    command: Option<Command>,
     /// The agent's own flags.
     #[command(flatten)]
-    pub options: Options,
+    options: Options,
 }
 
 /// A subcommand, which runs instead of the agent.
 #[derive(Debug, Subcommand)]
-pub enum Command {
+pub(crate) enum Command {
     /// List the agents, which are the members of the gossip cluster
     ///
     /// Exits with code 2 if no member matches.
@@ -114,7 +111,7 @@ pub enum Command {
     ///
     /// Renders the server's arguments, environment and configuration files from the decision, then runs it. etcd
     /// runs as a child process; most other servers replace this one.
-    Exec(exec::ExecArgs),
+    Exec(crate::exec::ExecArgs),
     /// Tell the agent to join other agents now
     ///
     /// Exits with code 1 if none of the addresses can be joined.
@@ -162,23 +159,7 @@ pub enum Command {
     Completions(completions_and_man::CompletionsArgs),
     /// Print the manual page
     Man(completions_and_man::ManArgs),
-}
-
-/// A parsed command line. Unlike [`Cli`], it covers every subcommand.
-#[derive(Debug)]
-pub enum Invocation {
-    /// Run the agent with these flags.
-    Agent(Box<Options>),
-    /// Run a subcommand.
-    Command(AnyCommand),
-}
-
-/// Any subcommand. [`Command`] is public and exhaustive, so new subcommands are added here.
-#[derive(Debug)]
-pub struct AnyCommand(CommandKind);
-
-#[derive(Debug)]
-enum CommandKind {
+    // clap takes the help of the following commands from their flags' types.
     Secrets(setup::command::SecretsArgs),
     Setup(setup::command::SetupArgs),
     Eject(setup::eject_command::EjectArgs),
@@ -191,29 +172,20 @@ enum CommandKind {
     Backup(BackupArgs),
     Clone(CloneArgs),
     CopyBinary(CopyBinaryArgs),
-    Other(Box<Command>),
+}
+
+/// A parsed command line.
+#[derive(Debug)]
+pub(crate) enum Invocation {
+    /// Run the agent with these flags.
+    Agent(Box<Options>),
+    /// Run a subcommand.
+    Command(Box<Command>),
 }
 
 /// Returns the definition of the whole command line.
 pub(super) fn program() -> clap::Command {
-    Cli::command()
-        .subcommand(subcommand::<setup::command::SecretsArgs>("secrets"))
-        .subcommand(setup::command::command())
-        .subcommand(subcommand::<setup::eject_command::EjectArgs>("eject"))
-        .subcommand(subcommand::<event::EventArgs>("event"))
-        .subcommand(subcommand::<StatusArgs>("status"))
-        .subcommand(subcommand::<ServersArgs>("servers"))
-        .subcommand(subcommand::<drain::DrainArgs>("drain"))
-        .subcommand(subcommand::<tls::TlsArgs>("tls"))
-        .subcommand(subcommand::<MaintenanceArgs>("maintenance"))
-        .subcommand(subcommand::<BackupArgs>("backup"))
-        .subcommand(subcommand::<CloneArgs>("clone"))
-        .subcommand(subcommand::<CopyBinaryArgs>("copy-binary"))
-}
-
-/// Defines the subcommand `name` with the flags of `A`.
-fn subcommand<A: Args>(name: &'static str) -> clap::Command {
-    A::augment_args(clap::Command::new(name))
+    Cli::command().mut_subcommand("setup", setup::command::adapt)
 }
 
 fn parse(program: clap::Command, words: Vec<OsString>) -> Result<ArgMatches, clap::Error> {
@@ -224,23 +196,12 @@ fn parse(program: clap::Command, words: Vec<OsString>) -> Result<ArgMatches, cla
         .map_err(|error| flag_compat::with_advice(error, &words))
 }
 
-impl Cli {
-    /// Parses this process's command line, accepting only the subcommands in [`Command`]. See [`Invocation::read`].
-    ///
-    /// # Errors
-    /// Fails on invalid usage. clap also returns the output of `--help` and `--version` as errors.
-    pub fn read() -> Result<Self, clap::Error> {
-        let words = flag_compat::normalized(std::env::args_os());
-        Self::from_arg_matches(&parse(Self::command(), words)?)
-    }
-}
-
 impl Invocation {
     /// Parses this process's command line.
     ///
     /// # Errors
     /// Fails on invalid usage. clap also returns the output of `--help` and `--version` as errors.
-    pub fn read() -> Result<Self, clap::Error> {
+    pub(crate) fn read() -> Result<Self, clap::Error> {
         // Other spellings, such as Consul's `agent` command and long flags with one dash, are rewritten for clap.
         let words = flag_compat::normalized(std::env::args_os());
 
@@ -256,53 +217,19 @@ impl Invocation {
             return Ok(Self::Agent(Options::from_arg_matches(&matches)?.into()));
         }
 
-        let matches = parse(program(), words)?;
-        let command = match matches.subcommand() {
-            None => return Ok(Self::Agent(Options::from_arg_matches(&matches)?.into())),
-            Some(("secrets", matches)) => {
-                CommandKind::Secrets(setup::command::SecretsArgs::from_arg_matches(matches)?)
-            }
-            Some(("setup", matches)) => {
-                CommandKind::Setup(setup::command::SetupArgs::from_arg_matches(matches)?)
-            }
-            Some(("eject", matches)) => {
-                CommandKind::Eject(setup::eject_command::EjectArgs::from_arg_matches(matches)?)
-            }
-            Some(("event", matches)) => {
-                CommandKind::Event(event::EventArgs::from_arg_matches(matches)?)
-            }
-            Some(("status", matches)) => {
-                CommandKind::Status(StatusArgs::from_arg_matches(matches)?)
-            }
-            Some(("drain", matches)) => {
-                CommandKind::Drain(drain::DrainArgs::from_arg_matches(matches)?)
-            }
-            Some(("tls", matches)) => CommandKind::Tls(tls::TlsArgs::from_arg_matches(matches)?),
-            Some(("servers", matches)) => {
-                CommandKind::Servers(ServersArgs::from_arg_matches(matches)?)
-            }
-            Some(("maintenance", matches)) => {
-                CommandKind::Maintenance(MaintenanceArgs::from_arg_matches(matches)?)
-            }
-            Some(("backup", matches)) => {
-                CommandKind::Backup(BackupArgs::from_arg_matches(matches)?)
-            }
-            Some(("clone", matches)) => CommandKind::Clone(CloneArgs::from_arg_matches(matches)?),
-            Some(("copy-binary", matches)) => {
-                CommandKind::CopyBinary(CopyBinaryArgs::from_arg_matches(matches)?)
-            }
-            Some(_) => CommandKind::Other(Command::from_arg_matches(&matches)?.into()),
-        };
-        Ok(Self::Command(AnyCommand(command)))
+        let cli = Cli::from_arg_matches(&parse(program(), words)?)?;
+        Ok(match cli.command {
+            Some(command) => Self::Command(command.into()),
+            None => Self::Agent(cli.options.into()),
+        })
     }
 
     /// Restarts this process with the systemd unit's variables, if it checks that unit or may need its credentials for the
-    /// store. Only for `main`.
-    #[doc(hidden)]
-    pub fn load_unit_environment(&self, warn: impl Fn(&str)) -> io::Result<()> {
+    /// store.
+    pub(crate) fn load_unit_environment(&self, warn: impl Fn(&str)) -> io::Result<()> {
         let reads_store = match self {
             Self::Agent(options) => options.check && is_of_system_unit(options),
-            Self::Command(command) => matches!(command.0, CommandKind::Backup(_)),
+            Self::Command(command) => matches!(**command, Command::Backup(_)),
         };
 
         if reads_store {
@@ -312,9 +239,8 @@ impl Invocation {
         }
     }
 
-    /// Returns the warnings about the environment file, if this starts the agent of the systemd unit. Only for `main`.
-    #[doc(hidden)]
-    pub fn unit_environment_warnings(&self) -> Vec<String> {
+    /// Returns the warnings about the environment file, if this starts the agent of the systemd unit.
+    pub(crate) fn unit_environment_warnings(&self) -> Vec<String> {
         match self {
             Self::Agent(options) if !options.check && is_of_system_unit(options) => {
                 match EnvironmentFile::read_system_file() {
@@ -331,61 +257,20 @@ fn is_of_system_unit(options: &Options) -> bool {
     options.config.as_deref() == Some(Path::new(config::SYSTEM_FILE))
 }
 
-impl AnyCommand {
-    /// As [`Self::run`], but compiled in this crate, so that the binary's crate need not compile every command again.
-    #[doc(hidden)]
-    #[inline(never)]
-    pub fn run_boxed<'a>(
-        self,
-        output: &'a mut Output<'_>,
-        interrupt: LocalBoxFuture<'a, ()>,
-    ) -> LocalBoxFuture<'a, Result<Completion, CliError>> {
-        Box::pin(self.run(output, interrupt))
-    }
-
+impl Command {
     /// Runs the subcommand. `interrupt` completes when the user asks a long-running command to stop.
-    ///
-    /// # Errors
-    /// Fails if the agent cannot be queried or the output cannot be written.
-    pub async fn run(
+    pub(crate) async fn run(
         self,
         output: &mut Output<'_>,
         interrupt: impl Future<Output = ()>,
     ) -> Result<Completion, CliError> {
-        match self.0 {
-            CommandKind::Secrets(args) => Ok(setup::command::secrets(&args, output).await),
-            CommandKind::Setup(args) => Ok(setup::command::run(&args, output)),
-            CommandKind::Eject(args) => Ok(setup::eject_command::run(&args, output).into()),
-            CommandKind::Event(args) => Ok(event::run(args, output).await?.into()),
-            CommandKind::Status(args) => status::run(&args, output).await,
-            CommandKind::Drain(args) => Ok(Box::pin(drain::run(&args, output)).await?.into()),
-            CommandKind::Tls(args) => Ok(tls::run(&args, output)?.into()),
-            CommandKind::Servers(args) => Ok(servers::run(&args, output).await?.into()),
-            CommandKind::Maintenance(args) => {
-                Box::pin(maintenance::run(&args, output, interrupt)).await
+        let outcome = match self {
+            // These two also have exit codes of their own.
+            Self::Status(args) => return status::run(&args, output).await,
+            Self::Maintenance(args) => {
+                return Box::pin(maintenance::run(&args, output, interrupt)).await;
             }
-            CommandKind::Backup(args) => {
-                let outcome = Box::pin(backup::run(&args, output, interrupt)).await?;
-                Ok(outcome.into())
-            }
-            CommandKind::Clone(args) => Ok(clone::run(&args, output).await?.into()),
-            CommandKind::CopyBinary(args) => Ok(copy_binary::run(&args, output)?.into()),
-            CommandKind::Other(command) => Ok(command.run(output, interrupt).await?.into()),
-        }
-    }
-}
 
-impl Command {
-    /// Runs the subcommand. `interrupt` completes when the user asks a long-running command to stop.
-    ///
-    /// # Errors
-    /// Fails if the agent cannot be queried or the output cannot be written.
-    pub async fn run(
-        self,
-        output: &mut Output<'_>,
-        interrupt: impl Future<Output = ()>,
-    ) -> Result<Outcome, CliError> {
-        match self {
             Self::Members(args) => members::run(args, output).await,
             Self::Monitor(args) => monitor::run(&args, output).await,
             Self::Reachability(args) => reachability::run(&args, output).await,
@@ -421,6 +306,17 @@ impl Command {
             Self::Debug(args) => debug::run(args, output).await,
             Self::Completions(args) => completions_and_man::completions(&args, program(), output),
             Self::Man(args) => completions_and_man::man(args, program(), output),
-        }
+            Self::Secrets(args) => setup::command::secrets(&args, output).await,
+            Self::Setup(args) => setup::command::run(&args, output),
+            Self::Eject(args) => setup::eject_command::run(&args, output),
+            Self::Event(args) => event::run(args, output).await,
+            Self::Drain(args) => Box::pin(drain::run(&args, output)).await,
+            Self::Tls(args) => tls::run(&args, output),
+            Self::Servers(args) => servers::run(&args, output).await,
+            Self::Backup(args) => Box::pin(backup::run(&args, output, interrupt)).await,
+            Self::Clone(args) => clone::run(&args, output).await,
+            Self::CopyBinary(args) => copy_binary::run(&args, output),
+        };
+        outcome.map(Completion::from)
     }
 }

@@ -10,7 +10,7 @@ use super::client::ClientError;
 
 /// An error that stops a CLI command.
 #[derive(Debug, thiserror::Error)]
-pub enum CliError {
+pub(crate) enum CliError {
     /// A request to the agent failed.
     #[error(transparent)]
     Client(#[from] ClientError),
@@ -20,6 +20,9 @@ pub enum CliError {
     /// The provider spec given to `discover` is invalid.
     #[error("{}", chronik_node::config::explain_spec_error(.0))]
     Spec(#[from] chronik_providers::SpecError),
+    /// A backup store could not be read.
+    #[error(transparent)]
+    Store(#[from] chronik_backup::StoreError),
     /// The demo could not run.
     #[error(transparent)]
     Demo(#[from] DemoError),
@@ -48,14 +51,26 @@ pub enum CliError {
     /// The template given to `members` could not be rendered.
     #[error("{0}")]
     Template(String),
+    /// The flags, or a file that they name, are invalid.
+    #[error("{0}")]
+    Usage(String),
+    /// The command could not do its work. The message says why.
+    #[error("{0}")]
+    Failed(String),
     /// Standard output is closed or full.
     #[error("cannot write the output: {0}")]
     Output(#[from] io::Error),
 }
 
+impl From<String> for CliError {
+    fn from(message: String) -> Self {
+        Self::Failed(message)
+    }
+}
+
 /// An error in an input file of `bootstrap verify`.
 #[derive(Debug, thiserror::Error)]
-pub enum VerifyInputError {
+pub(crate) enum VerifyInputError {
     /// The file could not be read.
     #[error("cannot read it: {0}")]
     File(io::Error),
@@ -84,7 +99,7 @@ pub enum VerifyInputError {
 
 /// An error that stops the demo.
 #[derive(Debug, thiserror::Error)]
-pub enum DemoError {
+pub(crate) enum DemoError {
     /// The demo's temporary directory is not writable.
     #[error("cannot write to {path}: {error}: set TMPDIR to another directory")]
     Directory {
@@ -109,7 +124,7 @@ pub enum DemoError {
 
 /// An error in the key file given to `keys install`. The message never includes the file's content.
 #[derive(Debug, thiserror::Error)]
-pub enum KeyInstallInputError {
+pub(crate) enum KeyInstallInputError {
     /// The file could not be read.
     #[error(transparent)]
     Io(#[from] io::Error),

@@ -16,14 +16,14 @@ use super::{
 };
 
 /// Exit code for a failure that has no code of its own.
-pub const EXIT_FAILURE: u8 = 1;
+pub(crate) const EXIT_FAILURE: u8 = 1;
 const EXIT_NOTHING_MATCHED: u8 = 2;
 const EXIT_TIMED_OUT: u8 = 3;
 const EXIT_PROVIDER_FAILED: u8 = 4;
 const EXIT_DEGRADED: u8 = 5;
 /// Exit code for a usage or configuration error: EX_USAGE in sysexits.h. Clap's default, 2, means "nothing matched"
 /// here.
-pub const EXIT_USAGE: u8 = 64;
+pub(crate) const EXIT_USAGE: u8 = 64;
 /// The code that a shell reports for a process killed by SIGTERM.
 const EXIT_STOPPED: u8 = 143;
 
@@ -32,7 +32,7 @@ const MAX_ERROR_LINE_LEN: usize = 4000;
 
 /// Prints why the command line runs nothing. Clap also returns `--help` and `--version` as errors. They go to standard
 /// output, and succeed.
-pub fn after_parse_error(error: &clap::Error) -> ExitCode {
+pub(crate) fn after_parse_error(error: &clap::Error) -> ExitCode {
     // A usage error may quote an oversized argument, which `fail` shortens.
     if error.use_stderr() && error.to_string().len() > MAX_ERROR_LINE_LEN {
         return fail(error, EXIT_USAGE);
@@ -48,8 +48,8 @@ pub fn after_parse_error(error: &clap::Error) -> ExitCode {
 }
 
 /// Returns the exit code for the result of a subcommand, and prints its error.
-pub fn after_command(done: Result<Completion, CliError>) -> ExitCode {
-    // A command can name its own code: that of a program that it ran, or 64 for a usage error that `CliError` lacks.
+pub(crate) fn after_command(done: Result<Completion, CliError>) -> ExitCode {
+    // A command can name the code of a program that it ran.
     if let Some(code) = done.as_ref().ok().and_then(|done| done.exit_code) {
         return code.into();
     }
@@ -66,6 +66,7 @@ pub fn after_command(done: Result<Completion, CliError>) -> ExitCode {
         Err(
             error @ (CliError::Spec(_)
             | CliError::Token(_)
+            | CliError::Usage(_)
             | CliError::NoCommand(_)
             | CliError::Exec(ExecError::Usage(_))),
         ) => fail(&error, EXIT_USAGE),
@@ -78,13 +79,13 @@ pub fn after_command(done: Result<Completion, CliError>) -> ExitCode {
 }
 
 /// Prints `error`, and returns `code`.
-pub fn fail(error: &dyn Display, code: u8) -> ExitCode {
+pub(crate) fn fail(error: &dyn Display, code: u8) -> ExitCode {
     report(error);
     code.into()
 }
 
 /// Prints a warning to standard error.
-pub fn warn(warning: &dyn Display) {
+pub(crate) fn warn(warning: &dyn Display) {
     report(&format_args!("warning: {warning}"));
 }
 

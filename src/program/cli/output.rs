@@ -13,7 +13,7 @@ use clap::ValueEnum;
 
 /// The outcome of a command that ran without error, which determines the exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Outcome {
+pub(crate) enum Outcome {
     /// The command succeeded.
     Done,
     /// The command ran, but the check failed or the change was declined.
@@ -31,13 +31,13 @@ pub enum Outcome {
 /// The result of any command, including those whose exit codes [`Outcome`] cannot express.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Completion {
+pub(crate) struct Completion {
     /// The command's outcome.
-    pub outcome: Outcome,
+    pub(crate) outcome: Outcome,
     /// True if the command succeeded and found that the cluster is degraded.
-    pub degraded: bool,
+    pub(crate) degraded: bool,
     /// The exit code of a program that the command ran, if that failed. It takes precedence over `outcome`.
-    pub exit_code: Option<u8>,
+    pub(crate) exit_code: Option<u8>,
 }
 
 impl From<Outcome> for Completion {
@@ -51,13 +51,13 @@ impl From<Outcome> for Completion {
 }
 
 /// The streams that a command writes to.
-pub struct Output<'a> {
+pub(crate) struct Output<'a> {
     /// Standard output, for results.
-    pub out: &'a mut dyn Write,
+    pub(crate) out: &'a mut dyn Write,
     /// Standard error, for progress messages and warnings.
-    pub err: &'a mut dyn Write,
+    pub(crate) err: &'a mut dyn Write,
     /// True if standard output is a terminal.
-    pub terminal: bool,
+    pub(crate) terminal: bool,
 }
 
 /// The output format of a command.

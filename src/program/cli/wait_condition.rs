@@ -128,7 +128,7 @@ impl Condition {
         self,
         client: &Client,
         response: &RawApiResponse,
-        source: Option<VoterSource>,
+        source: VoterSource,
     ) -> Result<ConditionStatus, ClientError> {
         match self {
             Self::Joined => {
@@ -168,7 +168,7 @@ impl Condition {
     fn evaluate_decision(
         self,
         bootstrap: &api::bootstrap::BootstrapResponse,
-        source: Option<VoterSource>,
+        source: VoterSource,
     ) -> ConditionStatus {
         if bootstrap.decision == DecisionName::Conflict {
             return ConditionStatus::Conflict(bootstrap.why());
@@ -248,7 +248,7 @@ impl Condition {
             let source = if self == Self::Vote {
                 waiting.retry(async || client.voter_source().await).await?
             } else {
-                None
+                VoterSource::None
             };
             match self.evaluate(client, &response, source)? {
                 ConditionStatus::Met => return Ok(ConditionWaitResult::Met(response)),

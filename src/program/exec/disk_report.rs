@@ -7,9 +7,8 @@ use std::{
 };
 
 use chronik_node::api::server_disk::{DiskReport, DiskVerdict};
-use chronik_os::mounts;
 use chronik_rules::launch::Obstacle;
-use chronik_servers::ServerDataDirs;
+use chronik_servers::{ServerDataDirs, mounts};
 
 use crate::cli::{
     client::{Client, ClientError},
@@ -49,14 +48,9 @@ pub(super) async fn send(
     waiting: &mut WaitProgress<'_, '_>,
 ) -> Result<DiskVerdict, ClientError> {
     // Each attempt looks at the directories again.
-    let result = waiting
+    waiting
         .retry(async || client.put(PATH, &with_volumes(report.clone(), dirs)).await)
-        .await;
-    match result {
-        // An earlier agent has no such route.
-        Err(ClientError::Refused { status: 404, .. }) => Ok(DiskVerdict::default()),
-        result => result,
-    }
+        .await
 }
 
 /// Adds the volume of each of `dirs` to `report`, and the free space on the data's volume.

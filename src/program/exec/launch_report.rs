@@ -32,7 +32,7 @@ pub(super) fn of(server: &LocalServer, decision: &Decision) -> Option<LaunchRepo
     } else {
         decision.numbered_voters()
     };
-    let peer_endpoint = kind.facts().endpoints.first()?;
+    let peer_endpoint = kind.properties().endpoints.first()?;
     let peers = members.iter().filter_map(|(number, endpoints)| {
         let (_, address) = peer_endpoint.of(endpoints)?;
         Some((*number, address.to_owned()))

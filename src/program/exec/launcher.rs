@@ -21,7 +21,7 @@ use super::{
     copied_data,
     decision::{Decision, Node, Prepared},
     disk_report, launch_report,
-    local_server::{LocalServer, Location, NewerInfo},
+    local_server::{LocalServer, Location},
     old_data::{self, OldDataCheck},
     preconditions,
     recorder::{Recorder, is_other_kind},
@@ -346,17 +346,13 @@ impl Launcher<'_, '_, '_> {
     /// Asks the agent for its settings, and derives the server's driver and directories without writing there.
     async fn locate(&mut self) -> Result<Location, CliError> {
         let client = self.client;
-        let response = self
+        let info = self
             .waiting
-            .retry(async || client.get("/v1/info", Duration::ZERO).await)
+            .retry(async || client.get_json("/v1/info").await)
             .await?;
-        // The response is parsed twice, because the public type of `info` lacks the newer settings.
-        let newer: NewerInfo = client.parse("/v1/info", &response)?;
-        let info = client.parse("/v1/info", &response)?;
 
         Ok(Location::new(
             info,
-            newer.config,
             self.dir,
             self.command,
             self.configuration.clone(),
@@ -434,7 +430,7 @@ impl Launcher<'_, '_, '_> {
         };
         let has_auto_replace = info["config"]["auto_replace"] == true;
         let has_changed = server.info.config.server.as_deref() != flag.as_str()
-            || server.settings.auto_replace != has_auto_replace;
+            || server.info.config.auto_replace != has_auto_replace;
         if has_changed {
             return Ok(Some(Next::Reopen));
         }
@@ -549,7 +545,6 @@ impl Launcher<'_, '_, '_> {
             // started.
             (Check::PackageData, Some(found), Some(decision)) => {
                 let result = preconditions::package_data(server, found, decision, self.waiting);
-                // An agent of an earlier release shows only `start_refusal`, and not the report's `obstacle`.
                 opened.report.start_refusal = result.clone().err().map(|obstacle| obstacle.detail);
                 facts.package_data = Some(result);
             }

@@ -20,32 +20,16 @@ use chronik_servers::{
         data_dir::{self, DataDir},
         error::ExecError,
     },
-    pki::{self, settings::TlsSettings},
+    pki::{self},
     snapshots::Snapshots,
 };
 
 use super::server_config::ServerConfigArgs;
 
-#[derive(serde::Deserialize)]
-pub(super) struct NewerInfo {
-    pub(super) config: NewerSettings,
-}
-
-/// The agent's settings that [`api::Info`] lacks, because it is public and exhaustive.
-#[derive(serde::Deserialize)]
-pub(super) struct NewerSettings {
-    #[serde(flatten)]
-    pub(super) tls: TlsSettings,
-    backup_key_file: Option<PathBuf>,
-    #[serde(default)]
-    pub(super) auto_replace: bool,
-}
-
 /// What is known without touching the directories, whose volumes may be missing.
 pub(super) struct Location {
     pub(super) dirs: ServerDataDirs,
     info: api::Info,
-    settings: NewerSettings,
     configuration: ServerConfigArgs,
     driver: Option<Box<dyn Driver>>,
     driver_values: Option<DriverValues>,
@@ -59,7 +43,6 @@ pub(super) struct LocalServer {
     pub(super) dirs: ServerDataDirs,
     pub(super) data: DataDir,
     pub(super) info: api::Info,
-    pub(super) settings: NewerSettings,
     pub(super) configuration: ServerConfigArgs,
     pub(super) command: Vec<OsString>,
     pub(super) start_guard: Option<Arc<dyn StartGuard>>,
@@ -68,15 +51,13 @@ pub(super) struct LocalServer {
 }
 
 /// Replaces the agent's paths for automatic TLS with those that this process can read.
-fn use_local_tls_paths(
-    info: &mut api::Info,
-    settings: &mut NewerSettings,
-    dir: &Path,
-    configuration: &ServerConfigArgs,
-) {
+fn use_local_tls_paths(info: &mut api::Info, dir: &Path, configuration: &ServerConfigArgs) {
     // This process may see the CA at another path.
     if configuration.tls_ca_file.is_some() {
-        settings.tls.ca_file.clone_from(&configuration.tls_ca_file);
+        info.config
+            .tls
+            .ca_file
+            .clone_from(&configuration.tls_ca_file);
     }
 
     // The agent's own certificate is in its private state directory.
@@ -93,7 +74,6 @@ impl Location {
     /// `uses_defaults` is false for a command that does not start the server, such as one with `--for joined`.
     pub(super) fn new(
         mut info: api::Info,
-        mut settings: NewerSettings,
         dir: &Path,
         command: &[OsString],
         mut configuration: ServerConfigArgs,
@@ -101,15 +81,15 @@ impl Location {
     ) -> Result<Self, ExecError> {
         // Automatic TLS is one of the defaults.
         if !uses_defaults {
-            settings.tls.ca_file = None;
+            info.config.tls.ca_file = None;
         }
-        let has_auto_tls = settings.tls.ca_file.is_some();
+        let has_auto_tls = info.config.tls.ca_file.is_some();
         if has_auto_tls {
-            use_local_tls_paths(&mut info, &mut settings, dir, &configuration);
+            use_local_tls_paths(&mut info, dir, &configuration);
         }
 
         // A secret may be given as an environment variable. Such variables must not be rendered as templates.
-        configuration.secret_variables = secret_sources(&info, &settings)
+        configuration.secret_variables = secret_sources(&info)
             .filter_map(|path| private_file::variable(path).map(OsString::from))
             .collect();
 
@@ -126,12 +106,12 @@ impl Location {
         };
         if uses_defaults {
             let mut values = driver_values.clone().unwrap_or_default();
-            let requires_tls = has_managed_tls && has_auto_tls && !settings.tls.allows_plain;
+            let requires_tls = has_managed_tls && has_auto_tls && !info.config.tls.allows_plain;
             if requires_tls {
                 // A restore reads this variable for the scheme of the new member's peer URL.
                 values.push(("scheme", "https".to_owned()));
             }
-            if settings.auto_replace {
+            if info.config.auto_replace {
                 values.push(("auto_replace", "true".to_owned()));
             }
             configuration.apply_defaults(kind, dir, values);
@@ -142,7 +122,7 @@ impl Location {
         // way, so the command is not required to have cluster settings.
         configuration.is_managed_otherwise = info.config.server.is_some() && !has_templates;
 
-        let log_settings = kind.and_then(|kind| kind.facts().data);
+        let log_settings = kind.and_then(|kind| kind.properties().data);
         // This fails if the server's own settings put its data elsewhere. If a driver reads the data, `dir` must be
         // exactly that directory, and otherwise it may be a parent. A server in a container is not checked.
         configuration.set_reported_data_dir(command, dir, log_settings.is_some())?;
@@ -157,7 +137,6 @@ impl Location {
                 log_dir,
             },
             info,
-            settings,
             configuration,
             driver,
             driver_values,
@@ -168,7 +147,7 @@ impl Location {
     pub(super) fn is_inspected(&self) -> bool {
         self.driver
             .as_ref()
-            .is_some_and(|driver| driver.kind().facts().data.is_some())
+            .is_some_and(|driver| driver.kind().properties().data.is_some())
     }
 
     /// Returns true if the driver finds data, which writes nothing.
@@ -190,13 +169,12 @@ impl Location {
         let Self {
             dirs,
             info,
-            settings,
             configuration,
             driver,
             driver_values,
         } = self;
         let data = match driver {
-            Some(driver) if driver.kind().facts().data.is_some() => {
+            Some(driver) if driver.kind().properties().data.is_some() => {
                 DataDir::driver_inspected(driver, dirs.clone(), info.id)
             }
             // No driver can read this server's identity from its data, so `exec` stores it in its own file.
@@ -216,7 +194,6 @@ impl Location {
             dirs,
             data,
             info,
-            settings,
             configuration,
             command: command.to_vec(),
             start_guard,
@@ -290,9 +267,7 @@ impl LocalServer {
     /// Returns the paths that must not be moved aside with the data: the agent's secrets and state directory, and each
     /// existing file that the server's command or `--set` names by an absolute path.
     pub(super) fn needed_paths(&self, info: &api::Info) -> Vec<PathBuf> {
-        let mut needed: Vec<PathBuf> = secret_sources(info, &self.settings)
-            .map(PathBuf::from)
-            .collect();
+        let mut needed: Vec<PathBuf> = secret_sources(info).map(PathBuf::from).collect();
         needed.push(PathBuf::from(&info.config.state_dir));
 
         // An argument names a file either by itself or as `--flag=FILE`.
@@ -320,23 +295,22 @@ fn server_flag(info: &api::Info) -> Option<ServerFlag> {
 }
 
 /// Returns the files and variables that hold the agent's secrets.
-fn secret_sources<'a>(
-    info: &'a api::Info,
-    settings: &'a NewerSettings,
-) -> impl Iterator<Item = &'a Path> {
+fn secret_sources(info: &api::Info) -> impl Iterator<Item = &Path> {
     let config = &info.config;
-    let released = [
+    let sources = [
         &config.encrypt_key_file,
         &config.http_token_file,
         &config.server_secret_file,
         &config.server_ca_file,
         &config.server_cert_file,
         &config.server_key_file,
+        &config.backup_key_file,
     ];
-    let newer = [&settings.tls.ca_file, &settings.backup_key_file];
-
-    let released = released.into_iter().flatten().map(Path::new);
-    released.chain(newer.into_iter().flatten().map(PathBuf::as_path))
+    sources
+        .into_iter()
+        .flatten()
+        .map(Path::new)
+        .chain(config.tls.ca_file.as_deref())
 }
 
 fn tls_files(info: &api::Info) -> TlsFiles {

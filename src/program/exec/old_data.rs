@@ -78,7 +78,7 @@ impl OldDataCheck {
         Err(self.keep(kind, &verdict.message, server, waiting))
     }
 
-    /// Returns `None` if the request times out or fails, as it does with an earlier agent that has no such route. It
+    /// Returns `None` if the request times out or fails. It
     /// also stores the agent's current settings in `info`.
     async fn request_verdict(
         &mut self,

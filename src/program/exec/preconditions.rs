@@ -83,7 +83,7 @@ pub(super) async fn founders(
 
     let Some(peer_endpoint) = server
         .flag()
-        .and_then(|flag| flag.kind().facts().endpoints.first())
+        .and_then(|flag| flag.kind().properties().endpoints.first())
     else {
         return Ok(());
     };
@@ -227,7 +227,7 @@ pub(super) async fn peers(
         voters: decision.numbered_voters(),
         is_first: !may_have_run && !is_joining,
         is_joining,
-        has_auto_replace: server.settings.auto_replace,
+        has_auto_replace: server.info.config.auto_replace,
     };
     guard.check(&start).await
 }

@@ -18,7 +18,7 @@ use chronik_node::api::{
     self,
     backup::{BackupEntry, BackupList},
 };
-use chronik_os::{mounts, stall::unless_stalled, systemd};
+use chronik_os::{stall::unless_stalled, systemd};
 use chronik_rules::{
     disaster_recovery::{Instruction, LastBackup, Restoration, Shutdown, Staged, Task},
     launch::{EtcdClusterId, Obstacle, ObstacleKind, unshared_writes::ClusterHistory},
@@ -30,6 +30,7 @@ use chronik_servers::{
         error::ExecError,
         restore_journal::{self, RestoreJournal},
     },
+    mounts,
     snapshots::{REVISION_BUMP, RestoreJob, Snapshots, StoredPosition},
 };
 use futures_util::StreamExt as _;
@@ -39,11 +40,7 @@ use super::{
     local_server::{LocalServer, now},
     old_data, unsupervised_run,
 };
-use crate::cli::{
-    client::{Client, ClientError},
-    error::CliError,
-    output::wait_progress::WaitProgress,
-};
+use crate::cli::{client::Client, error::CliError, output::wait_progress::WaitProgress};
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval around a recovery or a shutdown, each step of which waits for a report.
@@ -688,11 +685,7 @@ impl Restorer {
             let response = client
                 .post_slow("/v1/server/recovery/login", &restoration)
                 .await;
-            match response {
-                // An earlier agent has no such route.
-                Err(ClientError::Refused { status: 404, .. }) => None,
-                login => Some(login.map_err(io::Error::other)?),
-            }
+            Some(response.map_err(io::Error::other)?)
         };
 
         if let Some(id) = &restoration.backup {

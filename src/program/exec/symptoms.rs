@@ -7,11 +7,11 @@ use std::{
     path::Path,
 };
 
-use chronik_os::mounts;
 use chronik_rules::launch::{Data, Obstacle, ObstacleKind};
 use chronik_servers::{
     DataError,
     launch::{data_dir::DataDirInspection, error::ExecError},
+    mounts,
 };
 use rustix::fs::{Access, access, statvfs};
 use tokio::net::TcpSocket;
@@ -87,7 +87,7 @@ pub(super) fn observe(server: &LocalServer, prepared: &Prepared) -> Option<Obsta
 /// Returns the first of the server's own addresses on which another process listens.
 fn address_in_use(server: &LocalServer, prepared: &Prepared) -> Option<SocketAddr> {
     let kind = server.flag()?.kind();
-    for endpoint in kind.facts().endpoints {
+    for endpoint in kind.properties().endpoints {
         // The endpoint of a companion process, such as Sentinel, is skipped, because that process rightly holds its
         // port. It is recognised by a template without programs of its own, whose name ends the endpoint's name.
         let is_companions = kind.properties().templates.iter().any(|template| {

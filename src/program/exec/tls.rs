@@ -47,7 +47,7 @@ pub(super) struct ServerTls {
 /// Describes the server's certificate, with its names and lifetime, and issues nothing. Returns `None` without
 /// automatic TLS.
 fn host_certificate(server: &LocalServer, endpoints: &Endpoints) -> Option<HostCertificate> {
-    let settings = &server.settings.tls;
+    let settings = &server.info.config.tls;
     let config = &server.info.config;
     let ca_file = settings.ca_file.clone()?;
 
@@ -76,7 +76,7 @@ fn stored_cas(certificate: &HostCertificate) -> Vec<Certificate> {
 
 /// Returns the CAs that `--tls-ca-file` holds now.
 fn configured_cas(server: &LocalServer) -> Vec<Certificate> {
-    match &server.settings.tls.ca_file {
+    match &server.info.config.tls.ca_file {
         Some(file) => read_certificates(file),
         None => Vec::new(),
     }
@@ -112,7 +112,7 @@ pub(super) async fn has_started_badly(server: &LocalServer) -> bool {
     let Some(managed) = server.managed_tls() else {
         return false;
     };
-    if !server.settings.tls.allows_plain {
+    if !server.info.config.tls.allows_plain {
         return false;
     }
 
@@ -152,7 +152,7 @@ impl ServerTls {
         // The server is about to load these CAs, and trusts them until its next start, whatever happens to the CA file.
         certificate.kept = stored_cas(&certificate);
 
-        let allows_plain = server.settings.tls.allows_plain;
+        let allows_plain = server.info.config.tls.allows_plain;
         let [ca, cert, key] = certificate.files().map(|path| path.display().to_string());
         let files =
             json!({"ca_file": ca, "cert_file": cert, "key_file": key, "allow_plain": allows_plain});
@@ -176,7 +176,7 @@ impl ServerTls {
             return;
         };
 
-        let allows_plain = server.settings.tls.allows_plain;
+        let allows_plain = server.info.config.tls.allows_plain;
         let is_new_cluster = decision.response.decision == DecisionName::Bootstrap;
         // With a `bootstrap` decision, the driver gets no voters to ask for their schemes.
         let voters = if is_new_cluster {
@@ -247,7 +247,7 @@ impl ServerTls {
             previous_findings.clone_from(&findings);
 
             self.report(findings, api).await;
-            sleep(server.settings.tls.lifetime.check_interval()).await;
+            sleep(server.info.config.tls.lifetime.check_interval()).await;
         }
     }
 

@@ -3,12 +3,12 @@
 use std::{collections::BTreeSet, fs, io, path::Path, time::Duration};
 
 use chronik_core::node::Endpoints;
-use chronik_os::{atomic_file, port_check};
+use chronik_os::atomic_file;
 use chronik_rules::launch::{
     Reply,
     successors::{Successors, VoterAnswer},
 };
-use chronik_servers::{Identity, launch::data_dir::SUCCESSORS_FILE, server_addresses};
+use chronik_servers::{Identity, launch::data_dir::SUCCESSORS_FILE, port_check, server_addresses};
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;

@@ -12,7 +12,7 @@ use serde::Deserialize as _;
 use super::{
     decision::{Decision, Node, NodeSettings, Prepared},
     launch_report,
-    local_server::{LocalServer, Location, NewerInfo},
+    local_server::{LocalServer, Location},
     recorder::Recorder,
     recovery::Restorer,
     resume_record::{DataIdentity, ResumeRecord},
@@ -135,9 +135,6 @@ impl RecordedServer {
         let Ok(info) = api::Info::deserialize(&record.info) else {
             return Ok(None);
         };
-        let Ok(newer) = NewerInfo::deserialize(&record.info) else {
-            return Ok(None);
-        };
         let Ok(node) = Node::deserialize(&record.node) else {
             return Ok(None);
         };
@@ -147,14 +144,7 @@ impl RecordedServer {
 
         // The default templates and automatic TLS apply.
         let uses_defaults = true;
-        let location = Location::new(
-            info,
-            newer.config,
-            dir,
-            command,
-            configuration.clone(),
-            uses_defaults,
-        )?;
+        let location = Location::new(info, dir, command, configuration.clone(), uses_defaults)?;
         // Opening may write to the directory, so data that a driver can read is looked for first. For any other kind of
         // server, it writes only to `dir`, whose volume is present because the record was read from it.
         if location.is_inspected() && !location.has_data() {

@@ -9,18 +9,16 @@ use std::{
 use chronik_node::{
     agent,
     config::{Config, DEFAULT_GOSSIP_PORT, sources::Sources},
+    config_summary::plan,
     net::advertise,
     storage::{api_token::Token, key_file},
 };
 
 use super::{check_files, obstacles};
-use crate::cli::{
-    commands::check::plan,
-    exit::{EXIT_FAILURE, EXIT_USAGE, fail, report, warn},
-};
+use crate::cli::exit::{EXIT_FAILURE, EXIT_USAGE, fail, report, warn};
 
 /// Checks the configuration as the agent's user, and returns the program's exit code.
-pub fn run(config: &Config, sources: &Sources) -> ExitCode {
+pub(crate) fn run(config: &Config, sources: &Sources) -> ExitCode {
     if let Err(error) = restart_as_service_user(config) {
         return fail(
             &format_args!("cannot run setpriv ({error}): run --check as the agent's user"),

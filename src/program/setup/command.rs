@@ -6,22 +6,13 @@ mod secrets;
 
 use std::path::PathBuf;
 
-use chronik_core::escape::shown;
 use chronik_node::config::Options;
 use clap::{Arg, Args, Command, ValueHint, builder::Resettable};
 
 use self::flags::SecretsSubcommand;
-use crate::cli::output::{Completion, Outcome, Output};
-
-/// `CliError` is public and exhaustive, so it cannot carry these commands' usage errors to `main`.
-const INVALID: Completion = Completion {
-    exit_code: Some(64),
-    ..FAILED
-};
-const FAILED: Completion = Completion {
-    outcome: Outcome::Failed,
-    degraded: false,
-    exit_code: None,
+use crate::cli::{
+    error::CliError,
+    output::{Outcome, Output},
 };
 
 /// Create, rotate or export a cluster's secrets
@@ -48,9 +39,9 @@ pub(crate) struct SetupArgs {
     agent: Options,
 }
 
-/// Defines `setup`. It ignores the agent's variables, so that every host gets the same settings.
-pub(crate) fn command() -> Command {
-    SetupArgs::augment_args(Command::new("setup")).mut_args(adapt_flag)
+/// Adapts the agent's flags to `setup`. It ignores the agent's variables, so that every host gets the same settings.
+pub(crate) fn adapt(setup: Command) -> Command {
+    setup.mut_args(adapt_flag)
 }
 
 /// Adapts one of the agent's flags to `setup`. The help shows only the common ones.
@@ -75,54 +66,43 @@ fn adapt_flag(arg: Arg) -> Arg {
     }
 }
 
-/// Runs `setup`, and prints any error. Invalid flags or secrets give exit code 64.
-pub(crate) fn run(args: &SetupArgs, output: &mut Output<'_>) -> Completion {
+pub(crate) fn run(args: &SetupArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     if args.agent.config.is_some() || args.agent.check {
         let message = "setup takes neither --config nor --check: \
                        give the settings as flags, and use --dry-run";
-        return fail(INVALID, message, output);
+        return Err(CliError::Usage(message.to_owned()));
     }
-
-    #[cfg(all(feature = "tls", feature = "backup"))]
-    {
-        use super::install::{self, Error};
-        // This becomes the API token if the host has none. It is hexadecimal, so that it is valid in a URL.
-        let token =
-            zeroize::Zeroizing::new(data_encoding::HEXLOWER.encode(&rand::random::<[u8; 32]>()));
-        match install::run(&args.secrets, &token, &args.agent, args.dry_run, output.out) {
-            Ok(()) => Outcome::Done.into(),
-            Err(Error::Usage(message)) => fail(INVALID, &message, output),
-            Err(Error::Failed(message)) => fail(FAILED, &message, output),
-        }
-    }
-    #[cfg(not(all(feature = "tls", feature = "backup")))]
-    fail(
-        INVALID,
-        "setup needs a build with the features `tls` and `backup`",
-        output,
-    )
+    install(args, output)
 }
 
 #[cfg(all(feature = "tls", feature = "backup"))]
-pub(crate) async fn secrets(args: &SecretsArgs, output: &mut Output<'_>) -> Completion {
-    use super::install::Error;
-    match Box::pin(secrets::run(&args.act, output)).await {
-        Ok(outcome) => outcome.into(),
-        Err(Error::Usage(message)) => fail(INVALID, &message, output),
-        Err(Error::Failed(message)) => fail(FAILED, &message, output),
-    }
+fn install(args: &SetupArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
+    // This becomes the API token if the host has none. It is hexadecimal, so that it is valid in a URL.
+    let token =
+        zeroize::Zeroizing::new(data_encoding::HEXLOWER.encode(&rand::random::<[u8; 32]>()));
+    super::install::run(&args.secrets, &token, &args.agent, args.dry_run, output.out)?;
+    Ok(Outcome::Done)
 }
 
 #[cfg(not(all(feature = "tls", feature = "backup")))]
-pub(crate) fn secrets(_: &SecretsArgs, output: &mut Output<'_>) -> std::future::Ready<Completion> {
-    std::future::ready(fail(
-        INVALID,
-        "secrets needs a build with the features `tls` and `backup`",
-        output,
-    ))
+fn install(_: &SetupArgs, _: &mut Output<'_>) -> Result<Outcome, CliError> {
+    let message = "setup needs a build with the features `tls` and `backup`";
+    Err(CliError::Usage(message.to_owned()))
 }
 
-fn fail(completion: Completion, message: &str, output: &mut Output<'_>) -> Completion {
-    writeln!(output.err, "chronik-agent: {}", shown(message)).ok();
-    completion
+#[cfg(all(feature = "tls", feature = "backup"))]
+pub(crate) async fn secrets(
+    args: &SecretsArgs,
+    output: &mut Output<'_>,
+) -> Result<Outcome, CliError> {
+    Box::pin(secrets::run(&args.act, output)).await
+}
+
+#[cfg(not(all(feature = "tls", feature = "backup")))]
+pub(crate) fn secrets(
+    _: &SecretsArgs,
+    _: &mut Output<'_>,
+) -> std::future::Ready<Result<Outcome, CliError>> {
+    let message = "secrets needs a build with the features `tls` and `backup`";
+    std::future::ready(Err(CliError::Usage(message.to_owned())))
 }

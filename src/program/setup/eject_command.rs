@@ -2,10 +2,12 @@
 
 use std::path::PathBuf;
 
-use chronik_core::escape::shown;
 use clap::{Args, ValueHint};
 
-use crate::cli::output::{Outcome, Output};
+use crate::cli::{
+    error::CliError,
+    output::{Outcome, Output},
+};
 
 /// Make this host's etcd independent of chronik-agent
 ///
@@ -30,15 +32,14 @@ pub(crate) struct EjectArgs {
     yes: bool,
 }
 
-pub(crate) fn run(args: &EjectArgs, output: &mut Output<'_>) -> Outcome {
-    eject(args, output).unwrap_or_else(|message| {
-        writeln!(output.err, "chronik-agent: {}", shown(&message)).ok();
-        Outcome::Failed
-    })
+pub(crate) fn run(args: &EjectArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
+    eject(args, output).map_err(CliError::Failed)
 }
 
 #[cfg(all(feature = "tls", feature = "backup"))]
 fn eject(args: &EjectArgs, output: &mut Output<'_>) -> Result<Outcome, String> {
+    use chronik_core::escape::shown;
+
     use super::install::eject::Ejection;
     use crate::cli::confirm::ask_confirmation;
 

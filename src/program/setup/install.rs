@@ -17,6 +17,7 @@ use chronik_backup::keys;
 use chronik_node::config::{Config, FLAGS, Host, Options, file_settings, secret_sources};
 
 use self::{apply::Scratch, plan::Request, secrets::Secrets, server::Server};
+use crate::cli::error::CliError;
 
 /// Inspects the host, plans the steps of `setup`, and prints each one before it runs. Every refusal comes before the
 /// first change. `new_token` becomes the API token unless the host already has one.
@@ -26,24 +27,24 @@ pub(crate) fn run(
     options: &Options,
     is_dry_run: bool,
     out: &mut dyn Write,
-) -> Result<(), Error> {
-    let secrets = &Secrets::read("--secrets", secrets_file).map_err(Error::Usage)?;
+) -> Result<(), CliError> {
+    let secrets = &Secrets::read("--secrets", secrets_file).map_err(CliError::Usage)?;
     if let Some(flag) = secret_sources::find_variable(options) {
-        return Err(Error::Usage(format!(
+        return Err(CliError::Usage(format!(
             "--{flag}: the units do not get setup's environment: name a file"
         )));
     }
 
     let given = file_settings::from_options(options);
     let server = Server::given(&given)
-        .map_err(Error::Usage)?
+        .map_err(CliError::Usage)?
         .unwrap_or_else(host::installed_server);
-    let settings = plan::settings(server, &given).map_err(Error::Usage)?;
+    let settings = plan::settings(server, &given).map_err(CliError::Usage)?;
     let config = Config::resolve(&file_settings::to_options(&settings), &Host::here())
-        .map_err(|error| Error::Usage(error.to_string()))?;
+        .map_err(|error| CliError::Usage(error.to_string()))?;
 
     if !rustix::process::geteuid().is_root() || !Path::new("/run/systemd/system").is_dir() {
-        return Err(Error::Failed(
+        return Err(CliError::Failed(
             "setup installs systemd units: run it as root, on a host that runs systemd".into(),
         ));
     }
@@ -79,7 +80,7 @@ pub(crate) fn run(
             )
             .map_err(|error| format!("cannot check the settings: {error}"))?;
         if !has_passed {
-            return Err(Error::Failed(format!(
+            return Err(CliError::Failed(format!(
                 "nothing was changed: fix the error above; \
                  the check ran as the agent's user, with any credentials in {}",
                 layout::ENVIRONMENT
@@ -120,7 +121,7 @@ fn masked_config(settings: &file_settings::FileSettings, config: &Config) -> Str
     let masked = FLAGS
         .iter()
         .filter(|flag| settings.contains_key(flag.name))
-        .map(|flag| (flag.name, flag.show_parsed(&config.flags)))
+        .map(|flag| (flag.name, flag.show(&config.flags)))
         .collect();
     file_settings::to_toml(&masked)
 }
@@ -133,17 +134,4 @@ fn changed_backup_key(host: &host::HostState, secrets: &Secrets) -> Option<Strin
     let old = old_ids.first()?;
     let new = new_ids.first()?;
     (old != new).then(|| new.clone())
-}
-
-#[derive(Debug)]
-pub(crate) enum Error {
-    /// The flags or the secrets are invalid on any host.
-    Usage(String),
-    Failed(String),
-}
-
-impl From<String> for Error {
-    fn from(message: String) -> Self {
-        Self::Failed(message)
-    }
 }

@@ -129,8 +129,7 @@ fn restorer(evidence: &Evidence, encoding: &Encoding) -> Option<NodeId> {
         })
         .collect();
 
-    // Versions count only if every ready host reports one. Agents of release 0.3.0 know none, and must choose the same
-    // host.
+    // Versions count only if every ready host reports one.
     let are_versions_known = ready_hosts
         .iter()
         .all(|(_, report)| report.version.is_some());

@@ -20,7 +20,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use chronik_core::bootstrap::{ClusterId, TypedReason};
+use chronik_core::bootstrap::{ClusterId, Reason};
 use rand::{SeedableRng as _, rngs::StdRng};
 
 use self::{
@@ -96,7 +96,7 @@ impl Controller {
     }
 
     /// Returns the reason with which bootstrap must wait until the first [`Action::Apply`].
-    pub fn initial_hold(&self) -> TypedReason {
+    pub fn initial_hold(&self) -> Reason {
         // The explanation of this hold uses none of these.
         let host_error = None;
         let has_snapshots = false;
@@ -414,7 +414,7 @@ impl Controller {
     }
 
     /// Returns the reason with which bootstrap must hold the local server back, if there is one.
-    fn explain_hold(&self, report: &HostReport, view: &View<'_>) -> Option<TypedReason> {
+    fn explain_hold(&self, report: &HostReport, view: &View<'_>) -> Option<Reason> {
         let hold = match self.state.hold {
             Some(hold) => hold,
             // Until the first update has been applied, it is unknown to which cluster the local data belongs.

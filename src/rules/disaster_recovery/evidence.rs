@@ -34,17 +34,16 @@ pub struct HostReport {
     /// The major and minor version of the installed server.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub version: Option<(u32, u32)>,
-    /// True if the host answers a [`Question`], which release 0.3.0 does not.
+    /// True if the host has a launcher that answers a [`Question`].
     #[serde(default)]
     pub can_prepare: bool,
-    /// True if `exec` can back up the stopped server, and has not tried that yet. Agents up to release 0.4.0 send
-    /// nothing, and neither renew an order nor wait for such a backup.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub can_export: Option<bool>,
+    /// True if `exec` can back up the stopped server, and has not tried that yet.
+    #[serde(default)]
+    pub can_export: bool,
     /// True while the host would carry out `--restore-from`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub can_import: bool,
-    /// The ids of its backup keys, the preferred one first. Release 0.3.0 sends no list.
+    /// The ids of its backup keys, the preferred one first.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keys: Option<Vec<String>>,
     /// True while it is a working voter whose reads of the record succeed on time.
@@ -93,8 +92,7 @@ pub enum ServerState {
     Running,
     /// The launcher has inspected the data since the record took effect, and is waiting.
     Stopped,
-    /// Stopped for a reinstatement, but the cluster that it replaces may still run on one of this host's seeds. Agents
-    /// up to release 0.5.0 read this as `Unknown`, and so wait too.
+    /// Stopped for a reinstatement, but the cluster that it replaces may still run on one of this host's seeds.
     CheckingSeeds,
     #[default]
     #[serde(other)]

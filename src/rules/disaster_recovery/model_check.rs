@@ -231,7 +231,7 @@ impl Model {
                 server,
                 data,
                 dirs,
-                can_export: Some(true),
+                can_export: true,
                 ..HostReport::default()
             },
             staged: host.staged.clone().unzip().0,
@@ -377,7 +377,7 @@ impl Model {
         };
         let (record, is_refuted) = (&evidence.record, evidence.is_refuted());
         match evidence.next_step(host.staged.as_ref().map(|(staged, _)| staged)) {
-            Step::Idle | Step::Wait(_) | Step::Proxy(_) => {}
+            Step::Idle | Step::Wait(_) => {}
             Step::Export => drop(world.exports.insert(host.data.unwrap().1)),
             Step::Close(_) if world.requests_left.is_some() => {}
             Step::End(_)

@@ -9,7 +9,7 @@ use super::{
     record::{ClusterRecord, Encoding, Order, OrderDetails, imported_cluster},
 };
 
-/// The id of no backup. An order to reinstate a cluster names it, so that agents of release 0.3.0 restore nothing.
+/// The id of no backup. A stored order to reinstate a cluster names it.
 const NO_BACKUP: &str = "reinstate";
 /// The clock difference above which a backup's time is called wrong.
 const MAX_CLOCK_SKEW_MS: u64 = 300_000;
@@ -116,10 +116,9 @@ impl Request {
         let order = self.order(evidence, reinstate, is_unrelated);
         let source = best_source(evidence, &order)?;
         let Peer { name, report, .. } = &peers[&source.node];
-        // A host that cannot prepare runs an earlier release, which does not understand an order to reinstate.
         if reinstate.is_some() && !report.can_prepare {
             return Err(format!(
-                "{name} has the best copy, but cannot reinstate it: upgrade its agent and `exec`"
+                "{name} has the best copy, but cannot reinstate it: start its server through `chronik-agent exec`"
             ));
         }
 
@@ -183,7 +182,6 @@ impl Request {
             Wanted::Backup(id) => Some(id.clone()),
             // `anticipate_import` has listed the snapshot under the empty id.
             Wanted::Import => Some(String::new()),
-            // No backup has this id, so an agent of release 0.3.0, which cannot reinstate, restores nothing.
             Wanted::Replaced => Some(NO_BACKUP.to_owned()),
         };
 
@@ -284,12 +282,9 @@ fn check_no_running_majority(evidence: &Evidence) -> Result<(), String> {
     ))
 }
 
-/// Returns true if a host's release waits for an undo backup and, if it has the current data, it could take that backup.
+/// Returns true unless a host has the current data, but could not take an undo backup of it.
 fn supports_undo(report: &HostReport, record: &ClusterRecord) -> bool {
-    let Some(can_export) = report.can_export else {
-        return false;
-    };
-    !report.has_current_data(record) || (can_export && report.can_read(&record.encoding))
+    !report.has_current_data(record) || (report.can_export && report.can_read(&record.encoding))
 }
 
 /// Returns the replaced cluster whose data this host has.
@@ -416,7 +411,7 @@ fn warnings_about_host(peer: &Peer, record: &ClusterRecord) -> Result<Vec<String
     }
     if report.is_serving(record) && !report.can_prepare {
         warnings.push(format!(
-            "{name} has an earlier agent or `exec`, so it checks nothing before it stops"
+            "{name} has no `exec` that reports to its agent, so it checks nothing before it stops"
         ));
     }
     Ok(warnings)

@@ -25,8 +25,6 @@ pub(super) const RENEWAL_INTERVAL: Duration = Duration::from_secs(20);
 pub(super) const ORDER_LIFETIME: Duration = Duration::from_secs(120);
 /// How long the servers run between a cancelled recovery and the next automatic one.
 const RETRY_PAUSE: Duration = Duration::from_secs(30);
-/// How long an order is renewed for an earlier agent, whose progress is unknown.
-const PROXY_LIMIT: Duration = Duration::from_secs(3600);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Step {
@@ -39,8 +37,6 @@ pub(super) enum Step {
     Stage(Restoration),
     /// Have the local launcher back up its stopped server.
     Export,
-    /// Wait for an earlier agent to stage the new cluster, and renew the order in its place.
-    Proxy(String),
     /// Write this record, which commits or cancels the recovery.
     End(ClusterRecord),
 }
@@ -76,7 +72,7 @@ impl Evidence {
 
         // A majority that runs without agents refutes the order, but only a host that takes part in it may conclude
         // that. One that gossip does not reach would mistake servers that are about to stop for such a majority. Every
-        // host takes part in an order without a `request`, which is automatic or from release 0.3.0.
+        // host takes part in an order without a `request`, which is automatic, or was stored by release 0.3.0.
         let is_involved = order.holders.contains_key(&self.me)
             || order.request.is_none_or(|request| request.node == self.me);
         let is_reinstatement = order.reinstated().is_some();
@@ -225,7 +221,7 @@ impl Evidence {
     /// Returns true if the local launcher can back up its stopped server, and has not tried that yet.
     fn can_export(&self) -> bool {
         let me = self.peers.get(&self.me);
-        me.is_some_and(|me| me.report.can_export == Some(true))
+        me.is_some_and(|me| me.report.can_export)
     }
 
     /// Returns the step while the host `node` has yet to back up the stopped cluster. Any other host gets a reason to
@@ -251,18 +247,9 @@ impl Evidence {
         }
     }
 
-    /// Returns the step while the host `node` restores the data. An agent of an earlier release does not renew the
-    /// order, so this host does that in its place, until that agent reports an error or [`PROXY_LIMIT`] has passed.
+    /// Returns the step while the host `node` restores the data.
     fn await_restorer(&self, node: NodeId) -> Step {
-        let restorer = &self.peers[&node];
-        let is_earlier_release = restorer.report.can_export.is_none();
-        let may_be_working = restorer.report.error.is_none() && self.record_age < PROXY_LIMIT;
-
-        if is_earlier_release && may_be_working {
-            Step::Proxy(restorer.describe_progress())
-        } else {
-            Step::Wait(restorer.describe_progress())
-        }
+        Step::Wait(self.peers[&node].describe_progress())
     }
 
     /// Returns true if the order replaces no cluster, or has stopped a majority whose hosts are all still in contact.

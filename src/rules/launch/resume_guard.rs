@@ -57,7 +57,6 @@ impl Resume {
     }
 
     /// Counts only the local agent. After a pause or an outage, the others answer before their state has arrived.
-    #[doc(hidden)]
     pub fn before_catch_up(self) -> Self {
         Self {
             in_contact: self.in_contact.min(1),

@@ -1,7 +1,6 @@
 //! Reports the servers that still have an old address of a peer, and says when each may restart.
 
 use chronik_core::{
-    admission::{ClusterMemberEntry, summarize},
     bootstrap::ServerId,
     node::NodeId,
     problem_code::Code,
@@ -10,6 +9,7 @@ use chronik_core::{
 };
 
 use super::turn_guard::TurnGuard;
+use crate::admission::{ClusterMemberEntry, summarize};
 
 /// A server that must restart.
 struct StaleServer<'a> {

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use chronik_core::admission::{Change, Scheduled};
+use crate::admission::{Change, Scheduled};
 
 /// Time after which a step that is still being attempted counts as failing. etcd routinely refuses changes for five
 /// seconds after a member connects.

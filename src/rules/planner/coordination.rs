@@ -230,11 +230,10 @@ impl Coordination {
         self.is_reporter =
             inputs.is_voter() && !is_reported_by_other && is_first_in_line(inputs, evidence, own);
 
-        // The leader's agent works if it reports on its server. A response without any host report also counts, because
-        // it comes from an earlier release, which does manage its server.
+        // The leader's agent works if it reports on its server.
         let leaders_report = leaders_agent.and_then(|node| evidence.reports.get(&node));
         let is_leader_polled = leaders_report
-            .is_some_and(|report| report.host().is_none_or(|host| host.server.is_some()));
+            .is_some_and(|report| report.host().is_some_and(|host| host.server.is_some()));
         let is_managed = is_reported_by_other || is_leader_polled;
 
         // The wait for a takeover continues only while the same leader is without a working agent.

@@ -1,13 +1,13 @@
 //! Reports on the replica groups: how many failures the weakest tolerates, and which data is unavailable or has one copy.
 
 use chronik_core::{
-    admission::{ClusterObservation, Hold, Placement, Redundancy, ReplicaGroup, summarize},
     bootstrap::ServerId,
     problem_code::Code,
     shared_state::verdict::{Finding, host_of, hosts_to_spare},
 };
 
 use super::inputs::Inputs;
+use crate::admission::{ClusterObservation, Hold, Placement, Redundancy, ReplicaGroup, summarize};
 
 const SINGLE_COPY: &str = "the servers do not replicate their data: each one's share is \
                            unavailable while it is down, and lost with its disk; a restart, or a \

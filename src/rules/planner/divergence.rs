@@ -6,7 +6,6 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_core::{
-    admission::{ClusterObservation, Facts, Hold},
     bootstrap::ServerId,
     problem_code::Code,
     shared_state::{
@@ -21,6 +20,7 @@ use super::{
     observation::Observer,
     space::is_defragmenting,
 };
+use crate::admission::{ClusterObservation, Facts, Hold};
 
 const MANUAL: &str = "see \"Voters with different data\" in runbook.md";
 
@@ -31,6 +31,22 @@ pub(super) struct Divergence<'a> {
     groups: Vec<BTreeSet<ServerId>>,
     /// The members that hold the same data as a majority of all voters. Empty if there is no such majority.
     majority: BTreeSet<ServerId>,
+}
+
+/// Restricts the changes if `comparison` shows a difference between the members. Doubtful copies are then neither
+/// promoted nor spread, and the right copy is not removed.
+pub(super) fn restrict(
+    observation: &mut ClusterObservation,
+    comparison: &Comparison,
+    leader: Option<&ServerId>,
+) {
+    let Some(divergence) = Divergence::of(comparison, observation) else {
+        return;
+    };
+
+    let mut facts = observation.facts.clone();
+    divergence.restrict(&mut facts, leader);
+    observation.facts = facts;
 }
 
 /// Returns the comparator's inputs. A member is ready to be hashed if it is current and is not defragmenting.
@@ -94,7 +110,7 @@ impl<'a> Divergence<'a> {
     /// Adds two restrictions to `facts`. A learner with doubtful data is not promoted, and no server is added while the
     /// leader is unknown or has doubtful data. If the voters differ among themselves, the members that may hold the
     /// right copy are marked as disputed, which holds back their removal.
-    pub(super) fn restrict(&self, facts: &mut Facts, leader: Option<&ServerId>) {
+    fn restrict(&self, facts: &mut Facts, leader: Option<&ServerId>) {
         let observation = self.observation;
         for node in observation.agents.keys() {
             let is_unfit = match observation.member_of(*node) {

@@ -3,14 +3,10 @@
 use std::collections::BTreeMap;
 
 use chronik_core::{
-    admission::{
-        AgentServerState, ClusterMemberEntry, ClusterObservation, Decider, Hold,
-        MembershipWaitReason, OperatorRequest, RepairCause, RequestEvaluation, Scheduled, Timeout,
-    },
     bootstrap::ServerId,
     problem_code::Code,
     shared_state::{
-        TIMEOUT_GRACE, millis,
+        RepairCause, TIMEOUT_GRACE, millis,
         verdict::{Finding, MemberState, MemberVerdict, NextStep, Verdict},
     },
 };
@@ -18,6 +14,10 @@ use chronik_core::{
 use super::{
     data_findings::DataFindings, divergence::Divergence, inputs::WriteCheck, intent,
     observation::Observer, step_findings::StepFindings,
+};
+use crate::admission::{
+    AgentServerState, ClusterMemberEntry, ClusterObservation, Decider, Hold, MembershipWaitReason,
+    OperatorRequest, RequestEvaluation, Scheduled, Timeout,
 };
 
 const DISAGREEMENT_FIX: &str = "if this persists, see \"Servers that disagree\" in chronik-2.10.md";
@@ -388,7 +388,7 @@ impl Findings<'_> {
 
         let check = format!("check the disk, the network and the server's log on {name}");
         if !member.is_voter {
-            if self.decider.facts.is_in_maintenance(member) {
+            if self.observation.facts.is_in_maintenance(member) {
                 return None;
             }
             return fault(
@@ -458,7 +458,7 @@ impl Findings<'_> {
         let is_intact =
             agent.is_some_and(|agent| agent.is_alive() && agent.server != AgentServerState::Lost);
         let may_need_takeover = self.observer.evidence.placement.is_pinned && !is_intact;
-        self.decider.facts.is_in_maintenance(voter) && !may_need_takeover
+        self.observation.facts.is_in_maintenance(voter) && !may_need_takeover
     }
 
     /// Notes, before any host has failed, why `--auto-replace` could not replace it.

@@ -7,7 +7,6 @@ use std::{
 };
 
 use chronik_core::{
-    admission::{Placement, ReconfigCapabilities, VoterCount},
     bootstrap::{Cluster, ServerId},
     membership::{Member, Membership},
     membership_rpc::{AgentStatusReport, ChangeOperation},
@@ -17,7 +16,8 @@ use chronik_core::{
 };
 
 use super::comparison::Hashes;
-pub use chronik_core::admission::WriteCheck;
+pub use crate::admission::WriteCheck;
+use crate::admission::{Placement, ReconfigCapabilities, VoterCount};
 
 /// What an agent knows after a poll of its server.
 #[derive(Debug, Clone, Copy)]

@@ -3,13 +3,16 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use chronik_core::{
-    admission::{Handover, RepairCause, VoterCount},
     bootstrap::ServerId,
     node::NodeId,
-    shared_state::history::{ChangeAction, ChangeRecord},
+    shared_state::{
+        RepairCause,
+        history::{ChangeAction, ChangeRecord},
+    },
 };
 
 use super::inputs::Inputs;
+use crate::admission::{Handover, VoterCount};
 
 /// Time for which a record affects decisions. It covers an operator who follows an alert.
 const RECENT: Duration = Duration::from_secs(600);

@@ -6,12 +6,6 @@ use std::{
 };
 
 use chronik_core::{
-    admission::{
-        AbsenceReason, Agent, AgentLiveness, AgentServerState, AutoReplaceFacts,
-        ClusterMemberEntry, ClusterMemberList, ClusterObservation, Facts, Hold, LayoutInputs,
-        LearnerFacts, ObservedHealth, PersistedOrdinals, Placement, ReconfigCapabilities,
-        RepairInputs, Safeguards, Settings,
-    },
     bootstrap::{Attestation, ServerId},
     machine::zone_of,
     membership::{Member, MemberStatus, ReservedTag, datacenter},
@@ -26,6 +20,11 @@ use super::{
     inputs::{Evidence, Inputs, ListedMember},
     intent,
     progress::Progress,
+};
+use crate::admission::{
+    AbsenceReason, Agent, AgentLiveness, AgentServerState, AutoReplaceFacts, ClusterMemberEntry,
+    ClusterMemberList, ClusterObservation, Facts, Hold, LayoutInputs, LearnerFacts, ObservedHealth,
+    PersistedOrdinals, Placement, ReconfigCapabilities, RepairInputs, Safeguards, Settings,
 };
 
 /// Time for which a learner without its agent keeps a slot that another server needs.
@@ -58,7 +57,8 @@ impl<'a> Observer<'a> {
         }
     }
 
-    /// Returns the members, their agents and the settings, as the membership change rules need them.
+    /// Returns the members, their agents and the settings, as the membership change rules need them. The facts
+    /// are left empty, because [`Self::facts`] needs the history with the outcomes that this observation shows.
     pub(super) fn observation(&self) -> ClusterObservation {
         let Inputs { server, agents, .. } = self.inputs;
 
@@ -86,6 +86,7 @@ impl<'a> Observer<'a> {
             agents: nodes.map(|node| (node, self.agent(node))).collect(),
             settings: self.settings(),
             numbers: self.persisted_ordinals(),
+            facts: Facts::default(),
         }
     }
 
@@ -132,7 +133,7 @@ impl<'a> Observer<'a> {
         Some(PersistedOrdinals { on_disk })
     }
 
-    /// Returns what the membership change rules need to know beyond the observation. `defragmenting` holds the agents
+    /// Returns the facts that complete `observation`. `defragmenting` holds the agents
     /// whose servers are defragmenting or have yet to catch up after that.
     pub(super) fn facts(
         &self,

@@ -697,12 +697,9 @@ fn is_halted(inputs: &Inputs<'_>, evidence: &Evidence) -> bool {
     !inputs.has_leader() || evidence.writes == WriteCheck::TimedOut
 }
 
-/// Returns the applied index in a report. An agent of an earlier release sends it without a report on its host.
+/// Returns the applied index in a report.
 fn applied(report: &AgentStatusReport) -> Option<u64> {
-    match report.host() {
-        Some(host) => host.server?.applied,
-        None => report.applied,
-    }
+    report.host()?.server?.applied
 }
 
 /// Returns true if better evidence than the probe shows that a member is down. The cloud's proof of termination outranks
@@ -755,8 +752,8 @@ fn answers(
             agent.founding.server_up?
         };
 
-        // An agent's "down" does not override an inconclusive probe, because older agents also report it if they cannot
-        // authenticate. Its "up" is ignored if it has missed this round's survey, unless the server leaves liveness to
+        // An agent's "down" does not override an inconclusive probe, because it may have failed for the same
+        // reason. Its "up" is ignored if it has missed this round's survey, unless the server leaves liveness to
         // the agents.
         let has_missed_survey = report.is_none() && !evidence.reports.is_empty();
         if is_up && (is_left_to_agent || !has_missed_survey) {

@@ -9,15 +9,15 @@ use std::{
 };
 
 use chronik_core::{
-    admission::{
-        Change, ClusterMemberEntry, ClusterObservation, JoiningServer, NamedMember, VoterCount,
-        takeover,
-    },
     bootstrap::ServerId,
     shared_state::history::{ChangeAction, ChangeRecord, History, SizeRecord},
 };
 
 use super::{inputs::Inputs, intent};
+use crate::admission::{
+    Change, ClusterMemberEntry, ClusterObservation, JoiningServer, NamedMember, VoterCount,
+    takeover,
+};
 
 /// Time for which a member list must stay the same before unexplained differences are recorded. Some servers rebuild
 /// their list now and then.

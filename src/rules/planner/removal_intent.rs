@@ -1,17 +1,16 @@
 //! Decides whether a removal of the local server was meant to keep it out of the cluster.
 //!
-//! The history of membership changes says so. It has no record of intent if an agent of an earlier release or the
+//! The history of membership changes says so. It has no record of intent if the
 //! server's own tool made the change. Only then does timing decide: a failed server is replaced after some time out of
 //! service, so a removal that comes sooner was requested, unless it was expected as a layout change.
 
 use std::time::{Duration, Instant};
 
 use chronik_core::{
-    admission::RepairCause,
     bootstrap::{Decision, Reason},
     membership::Membership,
     node::NodeId,
-    shared_state::SharedState,
+    shared_state::{RepairCause, SharedState},
 };
 
 use super::POLL_INTERVAL;

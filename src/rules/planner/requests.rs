@@ -1,19 +1,22 @@
 //! Answers operators' requests, and finishes a requested replacement whose command has been interrupted.
 
 use chronik_core::{
-    admission::{
-        Change, ClusterObservation, Decider, Hold, OperatorRequest, Plan, PlannedStep, Removal,
-        RepairCause, RequestEvaluation, takeover,
-    },
     bootstrap::ServerId,
     membership_rpc::{ChangeOperation, ChangeResult, ChangeResultKind, ChangeTarget},
-    shared_state::history::{ChangeAction, ChangeRecord},
+    shared_state::{
+        RepairCause,
+        history::{ChangeAction, ChangeRecord},
+    },
 };
 
 use super::{
     inputs::{Inputs, Request},
     intent,
     recorder::Intended,
+};
+use crate::admission::{
+    Change, ClusterObservation, Decider, Hold, OperatorRequest, Plan, PlannedStep, Removal,
+    RequestEvaluation, data_given_up, takeover,
 };
 
 /// Such a removal is not refused: a host that goes without it would take the quorum of two voters with it.
@@ -48,7 +51,7 @@ pub(super) fn answer(
     };
     // A takeover gives a listed voter's ordinal to an empty server in one step, and has its own response.
     if takeover(&plan.step.change, observation).is_some() {
-        return answer_takeover(decider, plan, request, inputs, observation);
+        return answer_takeover(plan, request, inputs, observation);
     }
 
     // If a learner that never came up holds the slot that the request needs, the first step only removes that learner.
@@ -73,7 +76,7 @@ pub(super) fn answer(
     if !request.execute {
         let response = ChangeResult {
             verdict: ChangeResultKind::Plan,
-            text: describe_dry_run(decider, &plan, observation),
+            text: describe_dry_run(&plan, observation),
             newcomer,
         };
         return (None, response);
@@ -120,9 +123,9 @@ fn successor_name(
 }
 
 /// Describes a plan, with the data that its first step may lose.
-fn describe_dry_run(decider: &Decider, plan: &Plan, observation: &ClusterObservation) -> String {
+fn describe_dry_run(plan: &Plan, observation: &ClusterObservation) -> String {
     let mut text = plan.to_string();
-    if let Some(data) = decider.data_given_up(&plan.step.change, observation) {
+    if let Some(data) = data_given_up(&plan.step.change, observation) {
         text += &format!("\nThis may lose {data}.");
     }
     if leaves_one_voter(plan, observation) {
@@ -175,7 +178,7 @@ fn next_stage(
         OperatorRequest::Remove(id) if is_departure => {
             // Members that could not be checked count as up. `successor` also times the wait, and ends it after a
             // while.
-            let optimistic = decider.facts.safeguards.assume_up(observation);
+            let optimistic = observation.assume_up();
             let successor = decider.successor(&id, &optimistic, inputs.now);
             let next = match successor {
                 Some(node) => OperatorRequest::Add(node),
@@ -233,7 +236,6 @@ fn requester_name(request: &Request, inputs: &Inputs<'_>) -> Option<String> {
 /// Returns the change and its response or, for a dry run, only a description with the risks. After the change, the
 /// operator's command only waits for the new server to start.
 fn answer_takeover(
-    decider: &Decider,
     plan: Plan,
     request: &Request,
     inputs: &Inputs<'_>,
@@ -266,10 +268,10 @@ fn answer_takeover(
     }
 
     // A dry run lists the risks.
-    if let Some(data) = decider.data_given_up(&change, observation) {
+    if let Some(data) = data_given_up(&change, observation) {
         text += &format!("\nThis may lose {data}.");
     }
-    if decider.facts.placement.is_single_copy() {
+    if observation.facts.placement.is_single_copy() {
         text += "\nIts partitions start again at offset 0. Reset the offsets of their consumers, \
                  or those skip new messages without an error.";
     }
@@ -282,7 +284,7 @@ fn answer_takeover(
     if let Some(address) = &voter.address
         && inputs.address_of(joiner.node) != Some(address)
     {
-        text += &new_address_warning(address, &new, decider.facts.placement.is_replicated);
+        text += &new_address_warning(address, &new, observation.facts.placement.is_replicated);
     }
 
     let response = ChangeResult {
@@ -571,7 +573,7 @@ fn resolve_request(
 mod tests {
 
     use super::*;
-    use crate::fixture::{ETCD, id, look, mark_down, member};
+    use crate::admission::fixture::{ETCD, id, look, mark_down, member};
 
     #[test]
     fn refusal_does_not_call_a_known_agent_or_member_unknown() {

@@ -7,7 +7,7 @@
 #[cfg(test)]
 mod model_check;
 
-use chronik_core::admission::ReplicaGroup;
+use crate::admission::ReplicaGroup;
 
 /// Why a server must keep running.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -9,7 +9,6 @@
 //! - [`is_admitted`] accepts the list from a poll without a leader, if the agent missed the result of the change.
 
 use chronik_core::{
-    admission::{Change, ClusterObservation, JoiningServer},
     bootstrap::{
         AdmissionStatus, Cluster, ClusterId, EstablishedReport, Status, VoterRef, VoterReport,
     },
@@ -19,6 +18,7 @@ use chronik_core::{
 };
 
 use super::{Plan, inputs::Abilities};
+use crate::admission::{Change, ClusterObservation, JoiningServer};
 
 /// The server that this agent has added to a single voter, until it runs. A server with a number is not tracked.
 #[derive(Debug, Default)]

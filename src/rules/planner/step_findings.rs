@@ -2,14 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use chronik_core::{
-    admission::{Change, ClusterObservation, Scheduled},
-    bootstrap::ServerId,
-    problem_code::Code,
-    shared_state::verdict::Finding,
-};
+use chronik_core::{bootstrap::ServerId, problem_code::Code, shared_state::verdict::Finding};
 
 use super::attempts::{Attempts, AwaitedStep};
+use crate::admission::{Change, ClusterObservation, Scheduled};
 
 /// The most failing steps that the verdict carries. Any others have usually the same cause.
 const MAX_FINDINGS: usize = 3;

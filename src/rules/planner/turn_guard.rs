@@ -1,7 +1,6 @@
 //! Decides whether the cluster can do without a host, and whether a host is back in service.
 
 use chronik_core::{
-    admission::{ClusterMemberEntry, ClusterObservation, Scheduled, VoterCount, summarize},
     bootstrap::ServerId,
     node::NodeId,
     shared_state::{
@@ -19,6 +18,7 @@ use super::{
     restart_rule::{self, RestartDanger},
     space::{is_defragmenting, is_down},
 };
+use crate::admission::{ClusterMemberEntry, ClusterObservation, Scheduled, VoterCount, summarize};
 
 /// Why a host does not get its turn now.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -31,8 +31,6 @@ pub(super) enum Obstacle {
     Taken(String),
     #[error("{0} has not come back from its turn")]
     Stopped(String),
-    #[error("the agent of {0} does not support turns and must be upgraded")]
-    OldAgent(String),
     #[error("the cluster does not commit writes")]
     NoQuorum,
     #[error("the members are being changed")]
@@ -318,29 +316,7 @@ impl TurnGuard<'_> {
         {
             return Err(Obstacle::Stopped(overdue.name.clone()));
         }
-
-        // An agent that knows nothing of turns could become the leader's, and replace the host in the middle of its
-        // turn.
-        for (_, voter) in self.observation.voters() {
-            if voter
-                .node
-                .is_some_and(|agent| self.lacks_turn_support(agent))
-            {
-                return Err(Obstacle::OldAgent(voter.name.clone()));
-            }
-        }
         Ok(())
-    }
-
-    /// Returns true if an agent polls its server but reports nothing about turns, as an earlier release does.
-    fn lacks_turn_support(&self, node: NodeId) -> bool {
-        let status = self.observer.evidence.reports.get(&node);
-        let reports_index = status.is_some_and(|status| status.applied.is_some());
-        let reports_server = self
-            .observer
-            .host(node)
-            .is_some_and(|host| host.server.is_some());
-        (reports_index || reports_server) && self.report(node).is_none()
     }
 
     /// Checks that every replica group keeps its quorum among the `working` voters, and that replication is complete.

@@ -6,7 +6,6 @@ use std::{
 };
 
 use chronik_core::{
-    admission::AgentServerState,
     bootstrap::ServerId,
     node::NodeId,
     shared_state::history::ChangeAction,
@@ -18,6 +17,7 @@ use super::{
     intent,
     turn_guard::TurnGuard,
 };
+use crate::admission::AgentServerState;
 
 /// Time for which an offer stands. It covers a change of leader, and the confirmations before and after it.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(20);

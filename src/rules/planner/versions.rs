@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use chronik_core::{
-    admission::{AgentServerState, ClusterObservation, Hold},
     node::NodeId,
     problem_code::Code,
     server_version::{MinorVersion, Mismatch},
@@ -11,6 +10,7 @@ use chronik_core::{
 };
 
 use super::inputs::{Evidence, Inputs};
+use crate::admission::{AgentServerState, ClusterObservation, Hold};
 
 /// Hooks can report any text, and it travels in every verdict.
 const MAX_VERSION_CHARS: usize = 32;

@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 
 use chronik_core::{
-    admission::{
-        AgentServerState, ClusterMemberEntry, ClusterObservation, Hold, MembershipWaitReason,
-        PolicyOutcome,
-    },
     bootstrap::{AdmissionDelay, AdmissionStatus, Voter, VoterName},
     node::{EndpointName, NodeId},
 };
 
 use super::{inputs::Inputs, observation::Observer};
+use crate::admission::{
+    AgentServerState, ClusterMemberEntry, ClusterObservation, Hold, MembershipWaitReason,
+    PolicyOutcome,
+};
 
 /// The reasons why servers wait: those from the membership change rules, and the holds, which take precedence.
 type Waits = (PolicyOutcome, BTreeMap<NodeId, Hold>);

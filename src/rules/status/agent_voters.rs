@@ -51,8 +51,7 @@ pub(super) fn missing_voter_advice(
     let is_gone = facts.departure_of(voter.id).is_some();
 
     if waiting.iter().any(|host| succession::replaces_voters(host)) {
-        let text = "a waiting host takes its place within seconds, unless maintenance mode is on or \
-                    a voter runs a release before 0.6.0";
+        let text = "a waiting host takes its place within seconds, unless maintenance mode is on";
         return vec![Advice::Text(text.to_owned())];
     }
     if replaces_quickly(situation) {
@@ -308,7 +307,7 @@ fn describe_obstacle(situation: &Situation<'_>, obstacle: &Obstacle) -> String {
         }
         Obstacle::NoInventory => format!("{obstacle}: see `chronik-agent discovery`"),
         Obstacle::NoConsent => {
-            format!("{obstacle}: each needs release 0.7.0 or later, and a writable --state-dir")
+            format!("{obstacle}: each needs a writable --state-dir")
         }
         Obstacle::VotersMayReturn | Obstacle::HostsChanged => obstacle.to_string(),
     }

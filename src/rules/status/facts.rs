@@ -252,8 +252,7 @@ impl Facts<'_> {
     }
 
     /// Returns true if this agent should have a verdict, but has none. Only an agent with a driver expects one. A
-    /// non-voter does not if the leader's agent has contacted it (`admits`) without sending one: that agent is of an
-    /// earlier release.
+    /// non-voter does not if the leader's agent has contacted it (`admits`) without sending one.
     pub(super) fn lacks_verdict(&self) -> bool {
         self.verdict.is_none()
             && self.server.is_some()

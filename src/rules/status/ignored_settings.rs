@@ -79,7 +79,7 @@ fn resizing_advice(
     if cluster.voters.len() < situation.facts.voter_list.target_size {
         return None;
     }
-    Some("if this persists, run every voter with this value and release 0.8.0 or later".to_owned())
+    Some("if this persists, run every voter with this value".to_owned())
 }
 
 fn replace_voters(situation: &Situation<'_>) -> Option<Problem> {

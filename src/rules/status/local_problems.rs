@@ -190,7 +190,7 @@ fn host_condition(
 fn reason_problem(situation: &Situation<'_>, reason: &Reason) -> Option<Problem> {
     let facts = situation.facts;
     let code = Code::named(reason.code());
-    let cause = WaitCause::of(reason);
+    let cause = reason.wait_cause();
 
     // A confirmed loss of the local data is listed as this voter's problem, in the words that the other agents use.
     if matches!(reason, Reason::ServerStateLost { .. }) && facts.data_lost.contains(&facts.me) {

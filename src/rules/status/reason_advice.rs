@@ -1,7 +1,7 @@
 //! Chooses the fix for a reason to wait that applies to this agent.
 
 use chronik_core::{
-    bootstrap::{Attestation, DisplayList, Reason, Status, WaitCause},
+    bootstrap::{Attestation, DisplayList, Reason, Status},
     membership::{Membership, held_back::HeldBack},
     node::{NodeId, Role},
     quorum::Quorum,
@@ -37,7 +37,9 @@ pub(super) fn degrades(reason: &Reason) -> bool {
         "voter_down",
         "voter_to_replace",
     ];
-    WaitCause::of(reason).map_or(!normal.contains(&reason.code()), |cause| cause.degrades)
+    reason
+        .wait_cause()
+        .map_or(!normal.contains(&reason.code()), |cause| cause.degrades)
 }
 
 impl<'a> ReasonContext<'a> {

@@ -351,7 +351,7 @@ fn start_obstacle(situation: &Situation<'_>, voter: &VoterState) -> Option<Probl
         return Some(condition.describe(&voter.name, is_local));
     }
 
-    // An agent of an earlier release reports its missing volume only to the planner.
+    // The planner may know of a missing volume before the voter's tag has arrived.
     let unmounted = finding(situation, voter, &[Code::VolumeMissing])?;
     let condition = Condition {
         code: unmounted.code,

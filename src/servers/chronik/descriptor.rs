@@ -10,16 +10,19 @@ use crate::{
     client::url::Url,
     default_endpoints,
     descriptor::{AddressSyntax, Capabilities, Descriptor, Properties},
-    kind::ServerKindProperties,
     launch::built_in_template::{BuiltInTemplate, ClusterSettings},
 };
 
 pub(crate) static DESCRIPTOR: Descriptor<Url> = Descriptor {
     properties: Properties {
+        // Chronik's default ports. It derives the API port from the node id unless one is set, so `exec` sets it.
+        endpoints: default_endpoints::chronik::ALL,
+        default_url: Some("http://127.0.0.1:6092"),
+        is_missed: true,
         templates: &[TEMPLATE],
         has_pinned_data: true,
         reads_peers_once: true,
-        ..Properties::new("chronik", "Chronik 2.10 or later", FACTS)
+        ..Properties::new("chronik", "Chronik 2.10 or later")
     },
     address: AddressSyntax::url(str::parse),
     capabilities: Capabilities {
@@ -32,17 +35,6 @@ pub(crate) static DESCRIPTOR: Descriptor<Url> = Descriptor {
             endpoints,
         ))
     },
-};
-
-/// Chronik's default ports. It derives the API port from the node id unless one is set, so `exec` sets it.
-const FACTS: ServerKindProperties = ServerKindProperties {
-    endpoints: default_endpoints::chronik::ALL,
-    default_url: Some("http://127.0.0.1:6092"),
-    data: None,
-    is_named_by_exec: false,
-    takes_place_itself: false,
-    is_missed: true,
-    recovery: None,
 };
 
 /// Keeps a server with an empty Raft log from founding a cluster of its own. One that joined may have stopped before it

@@ -122,7 +122,8 @@ impl MemberChanges<'_> {
 
     /// Builds the body of the request that adds node `id`. Fails if `endpoints` lacks one of Chronik's three addresses.
     fn add_request(&self, id: u16, endpoints: &Endpoints) -> Result<Value, ServerRequestError> {
-        let address = |index: usize| match Kind::Chronik.facts().endpoints[index].of(endpoints) {
+        let address = |index: usize| match Kind::Chronik.properties().endpoints[index].of(endpoints)
+        {
             Some((_, address)) => Ok(address),
             None => Err(self.refusal(
                 ADD,

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use chronik_core::admission::{Placement, Redundancy, ReplicaGroup};
+use chronik_rules::admission::{Placement, Redundancy, ReplicaGroup};
 
 use super::{admin_api::Partition, server_lists::List};
 

@@ -16,7 +16,6 @@ const MAX_GREETING_BYTES: u64 = 64 << 10;
 
 /// Returns the certificate chain at `HOST:PORT`, valid or not. It is empty for a plain port, and `None` if that is
 /// unknown. `has_greeting` is true for a server that sends a line before the TLS handshake, as NATS does.
-#[doc(hidden)]
 pub async fn presented_chain(
     address: &str,
     files: &TlsFiles,

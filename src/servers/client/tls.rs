@@ -95,7 +95,6 @@ pub(crate) async fn secured_with_alpn<S: AsyncRead + AsyncWrite + Unpin>(
 
 /// Performs the handshake of an endpoint check. Without `ca`, it accepts any certificate.
 #[cfg(feature = "tls")]
-#[doc(hidden)]
 pub async fn connect_for_check(
     stream: TcpStream,
     host: &str,
@@ -117,7 +116,6 @@ pub async fn connect_for_check(
 
 /// Always fails in a build without TLS.
 #[cfg(not(feature = "tls"))]
-#[doc(hidden)]
 pub async fn connect_for_check(
     _: TcpStream,
     _: &str,

@@ -18,12 +18,19 @@ use crate::{
         RecoveryProperties,
     },
     error::Fault,
-    kind::{LogDirSettings, Recovery, ServerKindProperties},
+    kind::{LogDirSettings, Recovery},
     launch::built_in_template::{BuiltInTemplate, ClusterSettings},
 };
 
 pub(crate) static DESCRIPTOR: Descriptor<Url> = Descriptor {
     properties: Properties {
+        endpoints: default_endpoints::etcd::ALL,
+        default_url: Some("http://127.0.0.1:2379"),
+        data: Some(LogDirSettings {
+            log_dir: "wal_dir",
+            log_dir_variable: "ETCD_WAL_DIR",
+        }),
+        recovery_method: Some(Recovery::Start),
         check_secret,
         is_fully_replicated: true,
         restarts_without_agent: true,
@@ -46,7 +53,7 @@ pub(crate) static DESCRIPTOR: Descriptor<Url> = Descriptor {
         package_subdir: Some("default"),
         templates: &[TEMPLATE],
         demo: Some(DEMO),
-        ..Properties::new("etcd", "etcd 3.4 or later", FACTS)
+        ..Properties::new("etcd", "etcd 3.4 or later")
     },
     address: AddressSyntax::url(str::parse),
     capabilities: Capabilities {
@@ -64,20 +71,6 @@ pub(crate) static DESCRIPTOR: Descriptor<Url> = Descriptor {
     new_driver: |url, endpoints, tls, _| {
         Box::new(Etcd::new(Client::new(url.clone(), tls.clone()), endpoints))
     },
-};
-
-/// etcd's default ports and data layout.
-const FACTS: ServerKindProperties = ServerKindProperties {
-    endpoints: default_endpoints::etcd::ALL,
-    default_url: Some("http://127.0.0.1:2379"),
-    data: Some(LogDirSettings {
-        log_dir: "wal_dir",
-        log_dir_variable: "ETCD_WAL_DIR",
-    }),
-    is_named_by_exec: false,
-    takes_place_itself: false,
-    is_missed: false,
-    recovery: Some(Recovery::Start),
 };
 
 const TEMPLATE: BuiltInTemplate = BuiltInTemplate {

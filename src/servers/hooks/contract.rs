@@ -168,7 +168,6 @@ impl ServerStatus {
 
     /// Returns true if this report outweighs the local agent's finding that the server was removed, which is also what a
     /// former voter that is now a learner looks like. `is_confirmed` is true if the leader's agent has said so too.
-    #[doc(hidden)]
     pub fn refutes_removal(&self, is_confirmed: bool) -> bool {
         let is_learner = self.find(&self.member).is_some_and(|me| !me.votes);
         let follows_leader = is_learner && self.leader.is_some();

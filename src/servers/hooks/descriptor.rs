@@ -5,10 +5,7 @@ use std::path::PathBuf;
 use chronik_os::spelling::{absolute_path, is_path};
 
 use super::{DEFAULT_SERVER_TIMEOUT, hooks_driver, programs::check, snapshots};
-use crate::{
-    descriptor::{AddressSyntax, Capabilities, Descriptor, Properties},
-    kind::ServerKindProperties,
-};
+use crate::descriptor::{AddressSyntax, Capabilities, Descriptor, Properties};
 
 pub(crate) static DESCRIPTOR: Descriptor<PathBuf> = Descriptor {
     properties: Properties {
@@ -16,7 +13,6 @@ pub(crate) static DESCRIPTOR: Descriptor<PathBuf> = Descriptor {
         ..Properties::new(
             "hooks",
             "Any other server, using hook programs in a directory",
-            FACTS,
         )
     },
     address: AddressSyntax {
@@ -38,18 +34,6 @@ pub(crate) static DESCRIPTOR: Descriptor<PathBuf> = Descriptor {
     new_driver: |dir, endpoints, _, _| {
         hooks_driver(dir, endpoints, Default::default(), DEFAULT_SERVER_TIMEOUT)
     },
-};
-
-/// The static properties of a server managed through hooks. There are no defaults: the agent knows only what the hooks
-/// report.
-const FACTS: ServerKindProperties = ServerKindProperties {
-    endpoints: &[],
-    default_url: None,
-    data: None,
-    is_named_by_exec: false,
-    takes_place_itself: false,
-    is_missed: false,
-    recovery: None,
 };
 
 fn parse_directory(text: &str) -> Result<PathBuf, String> {

@@ -82,7 +82,6 @@ fn check_executable(path: &Path) -> Result<(), String> {
 }
 
 /// Checks the programs that only `--backup` uses.
-#[doc(hidden)]
 pub fn check_snapshot_hooks(dir: &Path) -> Result<(), String> {
     for name in [SNAPSHOT, RESTORE, STORED_INDEX] {
         check_optional(&dir.join(name))?;

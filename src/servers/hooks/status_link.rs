@@ -39,7 +39,6 @@ pub enum StatusRefused {
 
 /// The meeting point of the server's calls and the driver.
 #[derive(Debug, Clone, Default)]
-#[doc(hidden)]
 pub struct StatusLink(watch::Sender<State>);
 
 #[derive(Debug, Default)]

@@ -16,16 +16,14 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use chronik_os::{
-    atomic_file::{self, sync_dir},
-    mounts,
-};
+use chronik_os::atomic_file::{self, sync_dir};
 use serde::{Deserialize, Serialize};
 
 use super::{
     agentless_marker::{self, Marker},
     data_dir::{ARCHIVE_DIR, create_dir_inheriting_owner, parent_dir},
 };
+use crate::mounts;
 
 /// The file in the data directory's archive that lists the renames of an unfinished move.
 const JOURNAL_FILE: &str = "moving.json";

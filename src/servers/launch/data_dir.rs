@@ -217,7 +217,7 @@ impl DataDir {
         else {
             return false;
         };
-        driver.kind().facts().is_named_by_exec
+        driver.kind().properties().is_named_by_exec
             && !dir.join(START_COUNTER_FILE).exists()
             && has_data(dir, generated).unwrap_or(false)
     }
@@ -244,7 +244,7 @@ impl DataDir {
         else {
             return false;
         };
-        driver.kind().facts().takes_place_itself
+        driver.kind().properties().takes_place_itself
     }
 
     /// Asks the driver whether a server without data may start now. Returns the reason why it must wait, or `None` if

@@ -5,29 +5,22 @@ use crate::{
     client::url::{Schemes, Url},
     default_endpoints,
     descriptor::{AddressSyntax, Capabilities, Descriptor, Properties},
-    kind::ServerKindProperties,
     launch::built_in_template::{BuiltInTemplate, ClusterSettings},
 };
 
 pub(crate) static DESCRIPTOR: Descriptor<Url> = Descriptor {
     properties: Properties {
+        // Members are identified by their client port; the second port carries cluster routes.
+        endpoints: default_endpoints::nats::ALL,
+        default_url: Some("nats://127.0.0.1:4222"),
+        is_named_by_exec: true,
+        takes_place_itself: true,
         templates: &[TEMPLATE],
-        ..Properties::new("nats", "NATS with JetStream, 2.9 or later", FACTS)
+        ..Properties::new("nats", "NATS with JetStream, 2.9 or later")
     },
     address: AddressSyntax::url(|text| Url::read(text, SCHEMES)),
     capabilities: Capabilities::NONE,
     new_driver: |url, _, tls, key| Box::new(Nats::new(url.clone(), tls.clone(), key)),
-};
-
-/// NATS's static properties. Members are identified by their client port; the second port carries cluster routes.
-const FACTS: ServerKindProperties = ServerKindProperties {
-    endpoints: default_endpoints::nats::ALL,
-    default_url: Some("nats://127.0.0.1:4222"),
-    data: None,
-    is_named_by_exec: true,
-    takes_place_itself: true,
-    is_missed: false,
-    recovery: None,
 };
 
 const SCHEMES: Schemes = Schemes {

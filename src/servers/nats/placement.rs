@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use chronik_core::admission::{Placement, Redundancy, ReplicaGroup};
+use chronik_rules::admission::{Placement, Redundancy, ReplicaGroup};
 use serde::de::IgnoredAny;
 use serde_json::json;
 use tokio::time::sleep;

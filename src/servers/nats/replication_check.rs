@@ -5,7 +5,7 @@ use std::{
     fmt,
 };
 
-use chronik_core::admission::{Redundancy, ReplicaGroup};
+use chronik_rules::admission::{Redundancy, ReplicaGroup};
 use serde::Deserialize;
 
 use super::members::{Group, Peer, member_id};

@@ -84,7 +84,7 @@ pub(super) async fn check(
     let Some(port) = port.and_then(|port| port.try_into().ok()) else {
         return Ok(());
     };
-    let route_endpoint = &Kind::Nats.facts().endpoints[1];
+    let route_endpoint = &Kind::Nats.properties().endpoints[1];
     check_port(route_endpoint, own, port)
 }
 

@@ -5,29 +5,21 @@ use crate::{
     client::url::{Schemes, Url},
     default_endpoints,
     descriptor::{AddressSyntax, Capabilities, Descriptor, Properties},
-    kind::ServerKindProperties,
     launch::built_in_template::{BuiltInTemplate, ClusterSettings},
 };
 
 pub(crate) static DESCRIPTOR: Descriptor<Url> = Descriptor {
     properties: Properties {
+        // The endpoints are the inter-node port and the client port.
+        endpoints: default_endpoints::rabbitmq::ALL,
+        default_url: Some("127.0.0.1:25672"),
+        takes_place_itself: true,
         templates: &[TEMPLATE],
-        ..Properties::new("rabbitmq", "RabbitMQ 3.10 or later", FACTS)
+        ..Properties::new("rabbitmq", "RabbitMQ 3.10 or later")
     },
     address: AddressSyntax::host_port(parse_address),
     capabilities: Capabilities::NONE,
     new_driver: |url, _, tls, _| Box::new(RabbitMq::new(url.clone(), tls.clone())),
-};
-
-/// RabbitMQ's static properties. The endpoints are the inter-node port and the client port.
-const FACTS: ServerKindProperties = ServerKindProperties {
-    endpoints: default_endpoints::rabbitmq::ALL,
-    default_url: Some("127.0.0.1:25672"),
-    data: None,
-    is_named_by_exec: false,
-    takes_place_itself: true,
-    is_missed: false,
-    recovery: None,
 };
 
 /// The schemes of the inter-node port. An address without a scheme means plain text.

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, fmt};
 
-use chronik_core::admission::{Placement, Redundancy, ReplicaGroup};
+use chronik_rules::admission::{Placement, Redundancy, ReplicaGroup};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 

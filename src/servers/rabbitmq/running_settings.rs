@@ -34,7 +34,7 @@ pub(super) async fn check(node: Result<Node, Fault>, own: &Endpoints) -> Result<
     let (plain, secure) = client_ports(&mut node).await.map_err(describe)?;
 
     // If no port matches, the error is that for the last one.
-    let client_endpoint = &Kind::RabbitMq.facts().endpoints[1];
+    let client_endpoint = &Kind::RabbitMq.properties().endpoints[1];
     let mut result = Ok(());
     for port in secure.into_iter().chain(plain) {
         result = check_port(client_endpoint, own, port);

@@ -5,30 +5,24 @@ use crate::{
     client::url::{Schemes, Url},
     default_endpoints,
     descriptor::{AddressSyntax, Capabilities, Descriptor, Properties},
-    kind::{Recovery, ServerKindProperties},
+    kind::Recovery,
     launch::built_in_template::{BuiltInTemplate, ClusterSettings},
 };
 
 pub(crate) static DESCRIPTOR: Descriptor<Url> = Descriptor {
     properties: Properties {
+        // The ports of the server and of its Sentinel.
+        endpoints: default_endpoints::redis::ALL,
+        default_url: Some("redis://127.0.0.1:6379"),
+        takes_place_itself: true,
+        recovery_method: Some(Recovery::Running),
         check_secret: |path| Login::read(path).map(drop),
         templates: &[SERVER_TEMPLATE, SENTINEL_TEMPLATE],
-        ..Properties::new("redis", "Redis with Sentinel, 6.2 or later", FACTS)
+        ..Properties::new("redis", "Redis with Sentinel, 6.2 or later")
     },
     address: AddressSyntax::url(|text| Url::read(text, SCHEMES)),
     capabilities: Capabilities::NONE,
     new_driver: |url, endpoints, tls, _| Box::new(Redis::new(url.clone(), tls.clone(), endpoints)),
-};
-
-/// The ports of the server and of its Sentinel.
-const FACTS: ServerKindProperties = ServerKindProperties {
-    endpoints: default_endpoints::redis::ALL,
-    default_url: Some("redis://127.0.0.1:6379"),
-    data: None,
-    is_named_by_exec: false,
-    takes_place_itself: true,
-    is_missed: false,
-    recovery: Some(Recovery::Running),
 };
 
 const SCHEMES: Schemes = Schemes {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use chronik_core::admission::{Placement, Redundancy, ReplicaGroup};
+use chronik_rules::admission::{Placement, Redundancy, ReplicaGroup};
 use futures_util::future::join_all;
 
 use super::{

@@ -5,34 +5,27 @@ use crate::{
     client::url::Url,
     default_endpoints,
     descriptor::{AddressSyntax, Capabilities, Descriptor, Properties},
-    kind::{LogDirSettings, Recovery, ServerKindProperties},
+    kind::{LogDirSettings, Recovery},
     launch::built_in_template::{BuiltInTemplate, ClusterSettings},
 };
 
 pub(crate) static DESCRIPTOR: Descriptor<Url> = Descriptor {
     properties: Properties {
+        endpoints: default_endpoints::zookeeper::ALL,
+        default_url: Some("127.0.0.1:2181"),
+        // The first snapshot is written to the data directory, even if the log is elsewhere.
+        data: Some(LogDirSettings {
+            log_dir: "data_log_dir",
+            log_dir_variable: "ZOO_DATA_LOG_DIR",
+        }),
+        recovery_method: Some(Recovery::Start),
         is_fully_replicated: true,
         templates: &[TEMPLATE],
-        ..Properties::new("zookeeper", "ZooKeeper 3.5 or later", FACTS)
+        ..Properties::new("zookeeper", "ZooKeeper 3.5 or later")
     },
     address: AddressSyntax::host_port(parse_address),
     capabilities: Capabilities::NONE,
     new_driver: |url, _, tls, _| Box::new(ZooKeeper::new(url.clone(), tls.clone())),
-};
-
-/// ZooKeeper's default ports and data layout.
-const FACTS: ServerKindProperties = ServerKindProperties {
-    endpoints: default_endpoints::zookeeper::ALL,
-    default_url: Some("127.0.0.1:2181"),
-    // The first snapshot is written to the data directory, even if the log is elsewhere.
-    data: Some(LogDirSettings {
-        log_dir: "data_log_dir",
-        log_dir_variable: "ZOO_DATA_LOG_DIR",
-    }),
-    is_named_by_exec: false,
-    takes_place_itself: false,
-    is_missed: false,
-    recovery: Some(Recovery::Start),
 };
 
 const TEMPLATE: BuiltInTemplate = BuiltInTemplate {

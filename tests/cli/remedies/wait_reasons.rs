@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, fs, time::Duration};
 
-use chronik_agent::bootstrap::Reason;
+use chronik_core::bootstrap::Reason;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
@@ -1069,7 +1069,7 @@ fn two_clusters_ends_by_resolving_them() {
     let message = await_reason_message(&split.outsider, "two_clusters");
     await_decision(&split.outsider, "conflict");
     assert!(split.outsider.log().contains(&format!(
-        "ERROR chronik_agent::notice: {message} event=\"conflict\""
+        "ERROR chronik_node::notice: {message} event=\"conflict\""
     )));
 
     assert!(

@@ -13,7 +13,7 @@ use std::{
 use chacha20poly1305::{
     AeadInOut as _, KeyInit as _, XChaCha20Poly1305, XNonce, aead::inout::InOutBuf,
 };
-use chronik_agent::wire::{self, Kind, LONG_FRAME};
+use chronik_core::wire::{self, Kind, LONG_FRAME};
 use rand::{RngExt as _, rngs::StdRng};
 use sha2::{Digest as _, Sha256};
 

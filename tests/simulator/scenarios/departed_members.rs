@@ -224,43 +224,6 @@ fn side_that_has_dropped_the_other_meets_it_again() {
     assert!(healed.is_some());
 }
 
-/// An agent of an older release keeps all 240 departed members, whereas current ones keep about a hundred. Their lists
-/// thus differ permanently. Current agents must not take the surplus over, even one that joins through the older agent.
-#[test]
-fn older_agent_neither_brings_members_back_nor_syncs_without_end() {
-    let seed = 0;
-    let (mut world, hosts) = cluster(seed, 2);
-    let current = hosts[0];
-    let older = world.add_host("chronik", vec![Simulation::addr_of(current)]);
-    world.use_older_gossip(older);
-    world.start(older);
-    let departed_members = 240;
-    run_short_lived_members(&mut world, current, departed_members, Departure::Leave);
-    let newcomer = join(&mut world, older);
-    world.run_for(MINUTE);
-
-    // A member that came back would advance the index of the member list.
-    let index_before = world.gossip(current).index();
-    let bytes_before = world.traffic.bytes;
-    world.run_for(5 * MINUTE);
-    let bytes_per_second = (world.traffic.bytes - bytes_before) / (5 * MINUTE.as_secs());
-
-    let live_members = [hosts[0], hosts[1], older, newcomer].len();
-    assert_eq!(
-        count_listed_members(&world, older),
-        departed_members + live_members
-    );
-    assert!(count_listed_members(&world, current) <= MAX_LISTED_MEMBERS);
-    assert!(count_listed_members(&world, newcomer) <= MAX_LISTED_MEMBERS);
-    assert_eq!(world.gossip(current).index(), index_before);
-    // Endless syncs over the differing member lists would show as high traffic.
-    let max_idle_bytes_per_second = 20_000;
-    assert!(
-        bytes_per_second < max_idle_bytes_per_second,
-        "{bytes_per_second} B/s"
-    );
-}
-
 /// One agent forgets a departed member that its peer still lists, as when only one learns that an instance is
 /// terminated. If they kept syncing to settle that difference, their idle traffic would grow.
 #[test]

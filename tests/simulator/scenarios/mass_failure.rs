@@ -63,15 +63,15 @@ fn settle(world: &mut Simulation, nodes: &[HostIndex], clocks: Clocks, seed: u64
 
 fn fleet(
     count: usize,
-    older: &[HostIndex],
+    mutants: &[HostIndex],
     clocks: Clocks,
     seed: u64,
 ) -> (Simulation, Vec<HostIndex>) {
     let mut world = Simulation::new(seed);
     world.history.only_failures = true;
     let nodes = world.add_hosts(count, "chronik");
-    for node in older {
-        world.use_older_gossip(*node);
+    for node in mutants {
+        world.disable_sweeps(*node);
     }
     settle(&mut world, &nodes, clocks, seed);
     (world, nodes)
@@ -82,11 +82,11 @@ fn fleet(
 struct MemberLoss<'a> {
     members: usize,
     survivors: usize,
-    /// The hosts that run the gossip of an older release.
-    older_hosts: &'a [HostIndex],
+    /// The hosts that do not sweep, as a mutant.
+    mutant_hosts: &'a [HostIndex],
 }
 
-/// Returns the whole seconds until all survivors but the older ones list exactly the others as failed; `None` if over 30.
+/// Returns the whole seconds until all survivors but the mutants list exactly the others as failed; `None` if over 30.
 fn seconds_until_lost_members_are_failed(
     loss: MemberLoss<'_>,
     fault: Fault,
@@ -96,15 +96,15 @@ fn seconds_until_lost_members_are_failed(
     let MemberLoss {
         members: count,
         survivors: left,
-        older_hosts: older,
+        mutant_hosts: mutants,
     } = loss;
-    let (mut world, nodes) = fleet(count, older, clocks, seed);
+    let (mut world, nodes) = fleet(count, mutants, clocks, seed);
     let (survivors, lost) = nodes.split_at(left);
     let judges = Vec::from_iter(
         survivors
             .iter()
             .copied()
-            .filter(|it| *it == 0 || !older.contains(it)),
+            .filter(|it| *it == 0 || !mutants.contains(it)),
     );
 
     fault.inject(&mut world, survivors, lost);
@@ -139,7 +139,7 @@ fn survivors_of_60_know_within_10_seconds() {
         let loss = MemberLoss {
             members: 60,
             survivors,
-            older_hosts: &[],
+            mutant_hosts: &[],
         };
 
         for (seed, clocks) in seed_count::each_case(4, &Clocks::ALL) {
@@ -155,27 +155,6 @@ fn survivors_of_60_know_within_10_seconds() {
     }
 }
 
-/// Two of the four survivors run an older release. Only the other two have to list all lost members as failed in time.
-#[test]
-fn older_survivors_do_not_delay_the_others() {
-    let loss = MemberLoss {
-        members: 60,
-        survivors: 4,
-        older_hosts: &[2, 3],
-    };
-
-    for (seed, clocks) in seed_count::each_case(4, &Clocks::ALL) {
-        for fault in [Fault::Crash, Fault::Silence] {
-            let seconds = seconds_until_lost_members_are_failed(loss, fault, clocks, seed);
-
-            assert!(
-                seconds.is_some_and(|seconds| seconds <= 10),
-                "{loss:?}, {fault:?}, seed {seed}: {seconds:?}"
-            );
-        }
-    }
-}
-
 /// All other members crash or fall silent at once. The survivors must list every one of them as failed in time.
 #[test]
 #[ignore = "benchmark; takes minutes"]
@@ -183,7 +162,7 @@ fn survivors_of_1000_know_within_30_seconds() {
     let loss = MemberLoss {
         members: 1_000,
         survivors: 100,
-        older_hosts: &[],
+        mutant_hosts: &[],
     };
 
     for (seed, clocks) in seed_count::each_case(2, &Clocks::ALL) {
@@ -198,17 +177,17 @@ fn survivors_of_1000_know_within_30_seconds() {
     }
 }
 
-/// This is the control for the 10 s limit on detecting a mass failure: survivors that run an older release must miss
+/// This is the control for the 10 s limit on detecting a mass failure: survivors that do not sweep must miss
 /// it.
 #[test]
-fn older_release_needs_over_30_seconds_to_detect_a_mass_failure() {
+fn fleet_without_sweeps_needs_over_30_seconds_to_detect_a_mass_failure() {
     let seed = 0;
     let clocks = Clocks::Equal;
     let all_survivors = [0, 1, 2];
     let loss = MemberLoss {
         members: 60,
         survivors: 3,
-        older_hosts: &all_survivors,
+        mutant_hosts: &all_survivors,
     };
 
     let seconds = seconds_until_lost_members_are_failed(loss, Fault::Silence, clocks, seed);
@@ -217,16 +196,16 @@ fn older_release_needs_over_30_seconds_to_detect_a_mass_failure() {
     assert_eq!(seconds, None, "the survivors must need over 30 s");
 }
 
-/// This is the control for the 5 s limit on counting lost voters towards the quorum: a fleet that runs an older release
+/// This is the control for the 5 s limit on counting lost voters towards the quorum: a fleet that does not sweep
 /// must miss it with at least one seed.
 #[test]
-fn older_release_can_count_lost_voters_for_5_seconds_or_more() {
+fn fleet_without_sweeps_can_count_lost_voters_for_5_seconds_or_more() {
     let all_hosts = Vec::from_iter(0..60);
     let loss = VoterLoss {
         members: 60,
         voters_left: 1,
         observers_left: 2,
-        older_hosts: &all_hosts,
+        mutant_hosts: &all_hosts,
     };
 
     let misses_limit = (0..).zip(Clocks::ALL.repeat(2)).any(|(seed, clocks)| {
@@ -248,8 +227,8 @@ fn isolated_agent_waits_and_causes_no_failure() {
 
     for (seed, (can_send, clocks)) in (0..).zip(cases) {
         let members = 60;
-        let older_hosts: &[HostIndex] = &[];
-        let (mut world, nodes) = fleet(members, older_hosts, clocks, seed);
+        let mutant_hosts: &[HostIndex] = &[];
+        let (mut world, nodes) = fleet(members, mutant_hosts, clocks, seed);
         let (&isolated, others) = nodes.split_first().unwrap();
 
         for other in others {
@@ -278,8 +257,8 @@ struct VoterLoss<'a> {
     members: usize,
     voters_left: usize,
     observers_left: usize,
-    /// The hosts that run the gossip of an older release. The voters are hosts 0 to 2.
-    older_hosts: &'a [HostIndex],
+    /// The hosts that do not sweep, as a mutant. The voters are hosts 0 to 2.
+    mutant_hosts: &'a [HostIndex],
 }
 
 /// Leaves some of the three voters and of the observers. Returns the last time, up to 8 s, at which one of those agents
@@ -294,12 +273,12 @@ fn time_until_lost_voters_stop_counting(
         members: count,
         voters_left: voters,
         observers_left: others,
-        older_hosts: older,
+        mutant_hosts: mutants,
     } = loss;
     let (mut world, nodes) = observers::cluster(count, seed);
     world.history.is_paused = true;
-    for node in older {
-        world.use_older_gossip(*node);
+    for node in mutants {
+        world.disable_sweeps(*node);
     }
     settle(&mut world, &nodes, clocks, seed);
     assert!(nodes.iter().all(|node| world.quorum(*node).has_quorum()));
@@ -311,7 +290,7 @@ fn time_until_lost_voters_stop_counting(
     let judges = Vec::from_iter(
         survivors
             .iter()
-            .filter(|it| **it == 2 || !older.contains(it)),
+            .filter(|it| **it == 2 || !mutants.contains(it)),
     );
 
     let mut last_wrong = 0;
@@ -349,7 +328,7 @@ fn lost_voters_stop_counting_within_5_seconds() {
             members: 60,
             voters_left,
             observers_left,
-            older_hosts: &[],
+            mutant_hosts: &[],
         };
 
         for (seed, fault, clocks) in [
@@ -367,43 +346,24 @@ fn lost_voters_stop_counting_within_5_seconds() {
     }
 }
 
-/// One of three voters and four observers are cut off from the fleet. Those of them that run the current release must
-/// stop counting the other two voters within 5 s.
-#[test]
-fn older_observers_do_not_keep_lost_voters_counted() {
-    let two_surviving_observers = [3, 4];
-    let seed = 3;
-    let clocks = Clocks::Skewed;
-    let loss = VoterLoss {
-        members: 60,
-        voters_left: 1,
-        observers_left: 4,
-        older_hosts: &two_surviving_observers,
-    };
-
-    let counted_for = time_until_lost_voters_stop_counting(loss, Fault::Partition, clocks, seed);
-
-    assert!(counted_for < 5 * SECOND, "{counted_for:?}");
-}
-
 #[derive(Clone, Copy, PartialEq)]
-enum Release {
-    Current,
-    Older,
+enum Detector {
+    Shipped,
+    WithoutSweeps,
 }
 
 /// Cuts one of three voters off three times. Returns, for each time, the numbers of live voters that the hosts of the
 /// majority count after 5 s. Stops after the first wrong count.
 fn live_voter_counts_5_seconds_after_each_cut(
-    release: Release,
+    detector: Detector,
     clocks: Clocks,
     seed: u64,
 ) -> Vec<BTreeSet<usize>> {
     let (mut world, nodes) = observers::cluster(22, seed);
     world.history.is_paused = true;
-    if release == Release::Older {
+    if detector == Detector::WithoutSweeps {
         for node in &nodes {
-            world.use_older_gossip(*node);
+            world.disable_sweeps(*node);
         }
     }
     settle(&mut world, &nodes, clocks, seed);
@@ -442,17 +402,17 @@ fn longer_timeout_of_a_flapping_voter_does_not_delay_the_quorum() {
     let two_after_each_cut = vec![BTreeSet::from([2]); 3];
 
     for (seed, clocks) in seed_count::each_case(4, &Clocks::ALL) {
-        let counts = live_voter_counts_5_seconds_after_each_cut(Release::Current, clocks, seed);
+        let counts = live_voter_counts_5_seconds_after_each_cut(Detector::Shipped, clocks, seed);
 
         assert_eq!(counts, two_after_each_cut, "seed {seed}");
     }
 
-    // Control: an older release is too slow with at least one seed.
-    let is_older_release_late = (0..).zip(Clocks::ALL.repeat(2)).any(|(seed, clocks)| {
-        live_voter_counts_5_seconds_after_each_cut(Release::Older, clocks, seed)
+    // Control: a fleet without sweeps is too slow with at least one seed.
+    let is_mutant_late = (0..).zip(Clocks::ALL.repeat(2)).any(|(seed, clocks)| {
+        live_voter_counts_5_seconds_after_each_cut(Detector::WithoutSweeps, clocks, seed)
             != two_after_each_cut
     });
-    assert!(is_older_release_late);
+    assert!(is_mutant_late);
 }
 
 /// A fleet of three voters and 297 observers loses members. The survivors must count only the voters that are left.
@@ -469,7 +429,7 @@ fn lost_voters_stop_counting_within_5_seconds_among_300() {
             members: 300,
             voters_left,
             observers_left,
-            older_hosts: &[],
+            mutant_hosts: &[],
         };
 
         let counted_for = time_until_lost_voters_stop_counting(loss, Fault::Silence, clocks, seed);

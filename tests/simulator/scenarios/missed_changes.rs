@@ -37,7 +37,7 @@ enum Surroundings {
     SelectiveLists,
     /// Every other host is in a second datacenter, 80 ms away.
     TwoDatacenters,
-    EarlierRelease,
+    WithoutDigests,
 }
 
 #[derive(Debug)]
@@ -75,8 +75,8 @@ fn two_datacenters_have_every_change_in_time() {
 
 /// The mutant's pings have no digest.
 #[test]
-fn earlier_release_misses_changes() {
-    let miss = (0..20).find_map(|seed| run_outages(12, Surroundings::EarlierRelease, seed).err());
+fn pings_without_digests_miss_changes() {
+    let miss = (0..20).find_map(|seed| run_outages(12, Surroundings::WithoutDigests, seed).err());
 
     assert!(miss.is_some_and(|miss| miss.contains("lacks the")));
 }
@@ -122,7 +122,7 @@ fn run_outages(size: u32, surroundings: Surroundings, seed: u64) -> Result<(), S
 
 fn start_fleet(size: u32, surroundings: Surroundings, seed: u64) -> Fleet {
     let mut world = Simulation::new(seed);
-    world.adds_older_hosts = surroundings == Surroundings::EarlierRelease;
+    world.adds_hosts_without_sweeps = surroundings == Surroundings::WithoutDigests;
     if surroundings == Surroundings::TwoDatacenters {
         for host in 0..size as usize {
             let position = [[0.0, 0.0], [80.0, 0.0]][host % 2];

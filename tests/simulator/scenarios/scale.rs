@@ -508,13 +508,13 @@ struct JoinCost {
 }
 
 /// Adds ten members to a settled cluster of 50, one at a time.
-fn join_one_by_one(seed: u64, loss: f64, is_older: impl Fn(HostIndex) -> bool) -> JoinCost {
+fn join_one_by_one(seed: u64, loss: f64, has_relays: bool) -> JoinCost {
     let mut world = Simulation::new(seed);
     world.history.only_failures = true;
     let nodes = world.add_hosts(60, "chronik");
-    for &node in &nodes {
-        if is_older(node) {
-            world.use_older_gossip(node);
+    if !has_relays {
+        for &node in &nodes {
+            world.disable_sweeps(node);
         }
     }
     world.start_all(&nodes[..50]);
@@ -540,16 +540,14 @@ fn join_one_by_one(seed: u64, loss: f64, is_older: impl Fn(HostIndex) -> bool) -
     result
 }
 
-/// Ten members join a cluster of 50. Current agents relay the news of a join, whereas older ones gossip it.
+/// Ten members join a cluster of 50. Agents relay the news of a join, whereas the mutants gossip it.
 #[test]
 fn relayed_joins_reach_everyone_at_less_than_half_the_cost() {
-    let none_older = |_: HostIndex| false;
-    let all_older = |_: HostIndex| true;
     let no_loss = 0.0;
 
     for seed in 0..seed_count::scaled(4) {
-        let relayed = join_one_by_one(seed, no_loss, none_older);
-        let gossiped = join_one_by_one(seed, no_loss, all_older);
+        let relayed = join_one_by_one(seed, no_loss, true);
+        let gossiped = join_one_by_one(seed, no_loss, false);
         assert!(
             relayed.longest_time_to_reach_all < SECOND / 2,
             "seed {seed}"
@@ -563,25 +561,11 @@ fn relayed_joins_reach_everyone_at_less_than_half_the_cost() {
 
 /// Ten members join a cluster of 50, one at a time.
 #[test]
-fn joins_reach_everyone_within_a_second_if_a_third_run_an_older_release() {
-    let packet_loss = 0.0;
-    let runs_older_release = |node: HostIndex| node.is_multiple_of(3);
-
-    for seed in 0..seed_count::scaled(4) {
-        let joins = join_one_by_one(seed, packet_loss, runs_older_release);
-
-        assert!(joins.longest_time_to_reach_all < SECOND, "seed {seed}");
-    }
-}
-
-/// Ten members join a cluster of 50, one at a time.
-#[test]
 fn joins_reach_everyone_within_two_seconds_despite_packet_loss() {
     let packet_loss = 0.02;
-    let runs_older_release = |_: HostIndex| false;
 
     for seed in 0..seed_count::scaled(4) {
-        let joins = join_one_by_one(seed, packet_loss, runs_older_release);
+        let joins = join_one_by_one(seed, packet_loss, true);
 
         assert!(joins.longest_time_to_reach_all < 2 * SECOND, "seed {seed}");
     }

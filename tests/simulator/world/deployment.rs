@@ -25,13 +25,15 @@ mod without_store;
 use std::{collections::BTreeMap, fmt::Write as _, time::Duration};
 
 use chronik_core::{
-    admission::ReconfigCapabilities,
     bootstrap::{DirectiveScope, ServerId, ServerJoinMethod},
     gossip::Timing,
     node::NodeId,
     wire::{Key, Keyring},
 };
-use chronik_rules::planner::{Abilities, History, Safeguard, Takeover};
+use chronik_rules::{
+    admission::ReconfigCapabilities,
+    planner::{Abilities, History, Safeguard, Takeover},
+};
 
 use self::{
     faults::Fault,

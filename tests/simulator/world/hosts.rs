@@ -92,8 +92,8 @@ impl Simulation {
             seed: self.rng.random(),
         };
         let mut gossip = Gossip::new(settings, self.now).unwrap();
-        if host.has_older_gossip {
-            gossip.disable_sweeps_and_relays();
+        if host.lacks_sweeps {
+            gossip.disable_sweeps();
         }
         if self.ignores_starvation {
             gossip.ignore_starvation();
@@ -108,9 +108,9 @@ impl Simulation {
         self.drain(node);
     }
 
-    /// Makes the host probe and gossip like release 0.4.0 from its next start.
-    pub(crate) fn use_older_gossip(&mut self, node: HostIndex) {
-        self.hosts[node].has_older_gossip = true;
+    /// Turns off sweeps, relays and the digests in pings from the host's next start, as a mutant.
+    pub(crate) fn disable_sweeps(&mut self, node: HostIndex) {
+        self.hosts[node].lacks_sweeps = true;
     }
 
     /// Starts all `nodes` within the next 50 ms, in random order.

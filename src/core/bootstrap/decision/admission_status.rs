@@ -63,7 +63,6 @@ pub enum AdmissionDelay {
 impl AdmissionStatus {
     /// Creates the status of a voter whose lost data an operator has given up, and which keeps its ordinal. It says that
     /// the server was removed and yet is listed, which no other status does.
-    #[doc(hidden)]
     pub fn readmission(cluster_id: ClusterId, members: Vec<Voter>) -> Self {
         Self {
             cluster_id,

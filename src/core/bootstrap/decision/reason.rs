@@ -12,6 +12,7 @@ use self::{
         DisplayList, ElectorateSummary, Founders, OtherExpect, SilentAddr, UnmatchedVoters,
     },
     table_macro::reasons,
+    wait_cause::WaitCause,
 };
 use crate::{
     bootstrap::{
@@ -360,6 +361,15 @@ reasons! {
 
     /// The local server is waiting to be added to the cluster, but has heard nothing from the leader's agent, which
     /// adds new members.
+    /// A wait that its `cause` identifies.
+    Other {
+        cause: WaitCause,
+        sentence: String,
+        remedy: String,
+    } = "not_admitted",
+        "{sentence}",
+        "{remedy}";
+
     NobodyAdmits = "not_admitted",
         "the server is not among the members yet, and the leader's agent has not said why",
         "if this persists, check that a majority of the voters is running, each with --server set on its agent";
@@ -476,6 +486,40 @@ reasons! {
          clusters by mistake, run `chronik-agent bootstrap retract` on that node";
 }
 
+impl Reason {
+    /// Returns the cause, unless the variant itself identifies the reason.
+    pub fn wait_cause(&self) -> Option<WaitCause> {
+        let Self::Other { cause, .. } = self else {
+            return None;
+        };
+        Some(*cause)
+    }
+
+    /// Returns the code of the [`WaitCause`], or else the reason's own code.
+    pub fn cause(&self) -> &'static str {
+        self.wait_cause().map_or(self.code(), |cause| cause.code)
+    }
+
+    /// Returns true if the agent's state may be a copy.
+    pub(crate) fn is_quarantine_fault(&self) -> bool {
+        matches!(
+            self.wait_cause(),
+            Some(WaitCause::STATE_COPIED | WaitCause::STATE_DISPLACED)
+        )
+    }
+}
+
+impl WaitCause {
+    /// Returns the reason with this cause.
+    pub fn reason(self, details: &str, remedy: &str) -> Reason {
+        Reason::Other {
+            cause: self,
+            sentence: self.sentence.replace("{}", details),
+            remedy: remedy.to_owned(),
+        }
+    }
+}
+
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.sentence(), self.remedy())
@@ -508,6 +552,23 @@ mod tests {
             Reason::TABLE.len(),
             "no two reasons have the same texts"
         );
+    }
+
+    /// The leader can supply free text as a reason, which must not be mistaken for a cause.
+    #[test]
+    fn cause_does_not_depend_on_the_wording() {
+        let any_cluster = "62561a31-11e1-d629-f1b5-a5b7a7bc0a3b".parse().unwrap();
+
+        for cause in WaitCause::ALL {
+            let reason = cause.reason("details", "fix");
+            assert_eq!(
+                (reason.code(), reason.cause()),
+                ("not_admitted", cause.code)
+            );
+
+            let delay = crate::bootstrap::AdmissionDelay::Other(reason.sentence(), reason.remedy());
+            assert_eq!(delay.reason(any_cluster).wait_cause(), None, "{cause:?}");
+        }
     }
 
     #[test]

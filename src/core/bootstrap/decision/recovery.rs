@@ -48,8 +48,8 @@ pub(crate) struct PendingRecovery {
 
 /// The reason why a recovery cannot be cancelled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum CancelRefused {
+    /// No recovery is pending.
     NotPending,
     /// The local server has begun the new cluster, which may have accepted writes.
     HasBegun,

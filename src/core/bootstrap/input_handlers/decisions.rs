@@ -86,7 +86,7 @@ impl Bootstrap {
         data_identity::claim(record, &mut self.inputs, &preconditions.reasons);
         // Like any other reason, the backup store's hold keeps a new ballot from starting.
         if let Some(hold) = &self.hold {
-            preconditions.reasons.push(hold.reason.clone());
+            preconditions.reasons.push(hold.clone());
         }
 
         let proposer = Proposer {
@@ -192,6 +192,11 @@ impl Bootstrap {
         self.hold_recovery();
         self.apply_store_hold();
         self.warn_of_limits();
+        if self.cluster().is_some() {
+            self.outcome
+                .warnings
+                .extend(self.inputs.protocols().warning());
+        }
     }
 
     fn warn_of_limits(&mut self) {
@@ -219,7 +224,7 @@ impl Bootstrap {
         // because they tell the operator how to go on, whereas `CLUSTER_EXISTS` only forbids bootstrapping an empty
         // cluster.
         let is_orphaned = self.cluster().is_none() && self.inputs.server_holds_data();
-        if is_orphaned && hold.cause == WaitCause::CLUSTER_EXISTS {
+        if is_orphaned && hold.wait_cause() == Some(WaitCause::CLUSTER_EXISTS) {
             return;
         }
 
@@ -227,7 +232,7 @@ impl Bootstrap {
         if let Some(fault) = self.inputs.fault() {
             reasons.push(fault.clone());
         }
-        reasons.push(hold.reason.clone());
+        reasons.push(hold.clone());
         self.outcome.replace_with_wait(reasons);
     }
 }

@@ -43,7 +43,6 @@ impl Bootstrap {
     ///
     /// Does nothing if there is neither an active cluster to abandon nor a new one to declare, or if the agent's state
     /// has a fault.
-    #[doc(hidden)]
     pub fn replace_clusters(
         &mut self,
         replaced: &BTreeSet<ClusterId>,
@@ -130,7 +129,6 @@ impl Bootstrap {
     ///
     /// Returns `None` if no recovery is pending, or if the cluster must keep its id. It must if `--cluster-id` names
     /// it, or if there is no gossip key, without which the other agents would not trust a new id.
-    #[doc(hidden)]
     pub fn recovery_under_new_id(&self) -> Option<(u64, bool)> {
         let has_key = self.config().words == DirectiveScope::Everywhere;
         if !has_key || self.inputs.pinned_cluster().is_some() {
@@ -143,7 +141,6 @@ impl Bootstrap {
     }
 
     /// Notes that the local data is about to become the new cluster, so that it is too late to cancel.
-    #[doc(hidden)]
     pub fn note_recovery_begun(&mut self) {
         if let Some(pending) = self.inputs.recovery() {
             self.inputs.set_recovery(Some(PendingRecovery {

@@ -174,7 +174,6 @@ impl Bootstrap {
 
     /// Publishes the local server's voter list, which has differed from the agents' list for several polls, if this
     /// agent is the one to correct that. `leader` is the agent of the server's leader.
-    #[doc(hidden)]
     pub fn correct_voter_list(&mut self, report: &EstablishedReport, leader: NodeId, now: Instant) {
         let record = self.paxos.record();
         let Some(in_use) =
@@ -314,7 +313,6 @@ impl Bootstrap {
     }
 
     /// Returns the cluster that a server's data names.
-    #[doc(hidden)]
     pub fn cluster_of(&self, server: &ServerId) -> Option<ClusterId> {
         ClusterId::of_server_data(&self.config().cluster_name, server)
     }

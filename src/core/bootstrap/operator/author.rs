@@ -39,6 +39,16 @@ pub struct Author {
 #[cbor(transparent)]
 pub struct AuthorName(#[cbor(n(0), with = "cbor::text")] pub PersonName);
 
+/// The name under which a recovery abandons the old cluster in gossip.
+pub const RECOVERY_AUTHOR: &str = "recovery";
+
+impl Author {
+    /// The signed directives of a recovery differ from an operator's only in this name.
+    pub(crate) fn is_recovery(&self) -> bool {
+        self.to_string() == RECOVERY_AUTHOR
+    }
+}
+
 impl std::fmt::Display for Author {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match &self.by {

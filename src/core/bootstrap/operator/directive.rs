@@ -88,7 +88,6 @@ pub struct DirectiveSummary {
 
 impl DirectiveSummary {
     /// Returns the cluster that this directive ends, if a recovery has issued it.
-    #[doc(hidden)]
     pub fn replaced_cluster(&self) -> Option<ClusterId> {
         if let DirectiveAction::Over(id) = self.said {
             self.by.is_recovery().then_some(id)

@@ -199,7 +199,6 @@ impl BootstrapRecord {
     }
 
     /// Returns true if an agent that has saved this record carries on when a write fails.
-    #[doc(hidden)]
     pub fn has_started_server(&self) -> bool {
         self.notes.as_ref().is_some_and(|history| history.begun)
     }
@@ -210,7 +209,6 @@ impl BootstrapRecord {
     }
 
     /// Returns the clusters of this name that the node knows, or in which its server has run.
-    #[doc(hidden)]
     pub fn cluster_ids(&self, name: &ClusterName) -> BTreeSet<ClusterId> {
         let record = self.clone().with_cluster_name(name, self.words);
         let mut ids: BTreeSet<ClusterId> = record.active_clusters().clusters.into_keys().collect();

@@ -163,15 +163,15 @@ fn fault_withholds_bootstrap_decision_from_founder() {
     );
 }
 
-/// An agent is quarantined if its state may be a copy. That fault is recognised by its kind, `NotAdmitted`, so the
-/// text here is arbitrary.
+/// An agent is quarantined if its state may be a copy. That fault is recognised by its cause, so the text here is arbitrary.
 #[test]
 fn quarantine_is_the_only_reason_whatever_its_wording() {
     let mut host = Host::new(config_expecting(3));
     assert_eq!(host.reasons(), ["too_few_servers", "no_seeds"]);
 
-    let fault = Reason::NotAdmitted {
-        why: "a copy".to_owned(),
+    let fault = Reason::Other {
+        cause: WaitCause::STATE_COPIED,
+        sentence: "a copy".to_owned(),
         remedy: String::new(),
     };
 

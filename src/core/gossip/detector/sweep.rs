@@ -46,7 +46,7 @@ pub(in crate::gossip) struct Sweeps {
     failures: VecDeque<Instant>,
     /// True while a timer for the next round is scheduled.
     has_timer: bool,
-    /// Set only in simulations of earlier releases.
+    /// Set only by a mutant in the simulator.
     is_disabled: bool,
 }
 
@@ -138,7 +138,7 @@ impl Sweeps {
     }
 
     /// Adds `probes` to the budget of the sweep, which is started if necessary. `outage` names a datacenter in which
-    /// nothing responds, and `None` keeps an earlier one. Sweeps are disabled only in simulations of release 0.4.0.
+    /// nothing responds, and `None` keeps an earlier one. Only a mutant in the simulator disables sweeps.
     fn extend(&mut self, probes: usize, outage: Option<DatacenterKey>, now: Instant) {
         if self.is_disabled {
             return;

@@ -61,7 +61,7 @@ struct EncodedMetadata {
     /// The version of the agent, for display only.
     #[n(14)]
     agent_version: Option<String>,
-    /// The operator's tags that the reserved ones displace from `tags`, in which earlier releases accept `MAX_TAGS`.
+    /// The operator's tags that the reserved ones displace from `tags`, which holds at most `MAX_TAGS`.
     #[n(15)]
     extra_tags: Option<BTreeMap<String, String>>,
 }
@@ -97,7 +97,7 @@ pub(crate) fn encode_with_version(
         .iter()
         .map(|(name, addr)| (name.to_string(), addr.clone()))
         .collect();
-    // Earlier releases accept only `MAX_TAGS` tags, so the rest go into a field that they skip.
+    // A decoder accepts only `MAX_TAGS` tags in one field, so the rest go into another.
     let (tags, extra_tags) = split_tags(&metadata.tags);
 
     // An optional field is left out if it has the value that decoding assumes.

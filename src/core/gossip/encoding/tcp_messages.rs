@@ -38,7 +38,7 @@ pub(crate) enum Request {
     Exchange(#[n(0)] EncodedState),
     /// The digest of the sender's state. If the receiver's digest differs, it replies with the hashes of its entries.
     /// A large table adds the digests of its buckets (see `sync::buckets`). The last field is the digest of the failed
-    /// members, which releases up to 0.8.0 omit.
+    /// members.
     #[n(1)]
     SyncDigest(#[n(0)] u64, #[n(1)] Option<ByteVec>, #[n(2)] Option<u64>),
     /// A bootstrap message, signed by the sender for this receiver. Any answer is sent as a separate request.
@@ -77,8 +77,7 @@ pub(crate) enum Reply {
     /// The two nodes' membership digests are equal, so there is nothing to sync.
     #[n(1)]
     Same,
-    /// The responder declines the request: it is leaving, has stopped because of a duplicate node id, or takes the
-    /// request to be meant for a previous holder of its address.
+    /// The responder declines the request: it is leaving, or has stopped because of a duplicate node id.
     #[n(2)]
     Declined,
     /// An acknowledgement that a bootstrap message has arrived.
@@ -88,13 +87,13 @@ pub(crate) enum Reply {
     #[n(4)]
     Swim(#[n(0)] EmbeddedDatagrams),
     /// The two nodes' membership digests differ. Holds the hash of each of the responder's member entries, so that the
-    /// requester can tell which ones differ, and the responder's id, which releases up to 0.4.0 omit.
+    /// requester can tell which ones differ, and the responder's id.
     /// If only some buckets are listed, the third field has one bit for each. If the digests of the failed members
     /// differ, the last has their hashes.
     #[n(5)]
     Differ(
         #[n(0)] ByteVec,
-        #[n(1)] Option<NodeId>,
+        #[n(1)] NodeId,
         #[n(2)] Option<u64>,
         #[n(3)] Option<ByteVec>,
     ),
@@ -190,7 +189,7 @@ pub(crate) struct EncodedState {
     /// True if the sender has more metadata records than it included.
     #[n(6)]
     is_partial: Option<bool>,
-    /// In a request, the encoded [`StateIntent`].
+    /// In a request, true if the sender only wants to know the receiver's id.
     #[n(7)]
     is_identity_query: Option<bool>,
     /// True in an exchange if the reply, like the request, needs only the records of the two nodes.
@@ -198,23 +197,12 @@ pub(crate) struct EncodedState {
     is_list_only: Option<bool>,
 }
 
-/// Why a request carries a state.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum StateIntent {
-    /// The sender only wants to know the receiver's id.
-    IdentityQuery,
-    /// The sender has identified the receiver, or was introduced to it.
-    Checked,
-    /// The sender is a release up to 0.4.0, which sends its state to any node at an address.
-    Unchecked,
-}
-
 /// The sender of an identity query. No key yields this id, because it is not a version 8 UUID.
 const ANONYMOUS: [u8; NodeId::LEN] = [0xff; NodeId::LEN];
 
 impl EncodedState {
-    /// Returns a state that reveals nothing but the address of its sender. Releases up to 0.4.0 discard it, because
-    /// the sender has no signed record, and reply with their own state.
+    /// Returns a state that reveals nothing but the address of its sender. No release merges it, because the
+    /// sender has no signed record.
     pub(crate) fn identity_query(addr: SocketAddr) -> Self {
         let id = NodeId::try_from(ANONYMOUS).expect("the id is not nil");
         Self {
@@ -224,7 +212,7 @@ impl EncodedState {
         }
     }
 
-    /// Marks the state as [`StateIntent::Checked`].
+    /// Says that the sender has checked whom it dials. Release 0.9.0 may otherwise decline the state as misaddressed.
     pub(crate) fn checked(self) -> Self {
         Self {
             is_identity_query: Some(false),
@@ -244,12 +232,9 @@ impl EncodedState {
         self.is_list_only == Some(true)
     }
 
-    pub(crate) fn intent(&self) -> StateIntent {
-        match self.is_identity_query {
-            Some(true) => StateIntent::IdentityQuery,
-            Some(false) => StateIntent::Checked,
-            None => StateIntent::Unchecked,
-        }
+    /// Returns true if the sender only wants to know the receiver's id.
+    pub(crate) fn is_identity_query(&self) -> bool {
+        self.is_identity_query == Some(true)
     }
 
     /// Decodes only the departed members, with the time for which each has been absent.

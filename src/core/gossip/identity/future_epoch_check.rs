@@ -12,7 +12,6 @@ const MAX_CLOCK_SKEW: Duration = Duration::from_secs(366 * 86_400);
 const MIN_VALID_CLOCK: Epoch = Epoch(1_767_225_600_000);
 
 /// Returns true if a node whose clock shows `clock` refuses the start timestamp `epoch`.
-#[doc(hidden)]
 pub fn is_far_ahead(epoch: Epoch, clock: Epoch) -> bool {
     let lead = Duration::from_millis(epoch.0.saturating_sub(clock.0));
     clock >= MIN_VALID_CLOCK && lead > MAX_CLOCK_SKEW

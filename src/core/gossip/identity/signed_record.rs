@@ -7,8 +7,11 @@ use sha2::{Digest as _, Sha256};
 
 use super::peer::{Peer, put_generation, socket_bytes};
 use crate::{
-    gossip::encoding::metadata::{
-        MetadataError, MetadataTooLarge, decode_with_version, encode_with_version,
+    gossip::encoding::{
+        metadata::{
+            MAX_METADATA, MetadataError, MetadataTooLarge, decode_with_version, encode_with_version,
+        },
+        protocol_version,
     },
     membership::Metadata,
     node::{ClusterName, Epoch, NodeId},
@@ -220,6 +223,18 @@ impl Record {
     /// The version of the owner's agent, if it reports one.
     pub(crate) fn agent_version(&self) -> Option<&Arc<str>> {
         self.agent_version.as_ref()
+    }
+
+    /// Returns true if the owner runs a release that this agent refuses.
+    pub(crate) fn is_outdated(&self) -> bool {
+        /// More than any release needs to encode its version.
+        const VERSION_BYTES: usize = 32;
+
+        match &self.agent_version {
+            Some(version) => protocol_version::is_outdated(version),
+            // Release 0.1.1 names no version. Later ones omit it only from a full record.
+            None => self.bytes.len() + VERSION_BYTES <= MAX_METADATA,
+        }
     }
 
     /// Returns the encoded metadata exactly as its owner signed it.

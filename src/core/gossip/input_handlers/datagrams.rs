@@ -177,6 +177,10 @@ impl Gossip {
             self.parts.dispatch(now);
             return;
         }
+        if self.parts.members.is_outdated(&sender, &[]) {
+            self.parts.link.count_refused();
+            return;
+        }
         // The message names a third node whose address is not proven, or is of a type that agents never send.
         if !self.parts.are_targets_proven(&packet.header) {
             self.parts.link.count_refused();
@@ -204,7 +208,7 @@ impl Gossip {
         self.apply_packet(packet, transport, now);
         self.parts.dispatch(now);
 
-        // Releases up to 0.7.0 forward an announcement before they have the record. A later sync then retries.
+        // If the sender cannot deliver the announced records, a later sync retries.
         if !announced.is_empty() && self.parts.link.syncs() < MAX_SYNCS {
             self.send_entries(
                 (sender.addr(), Some(sender.id)),

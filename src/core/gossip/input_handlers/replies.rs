@@ -33,6 +33,7 @@ use crate::gossip::{
     },
 };
 use crate::{
+    bootstrap::incompatible_peers::PeerProtocolMismatch,
     node::NodeId,
     wire::{Kind, OpenedPacket, WireError},
 };
@@ -232,12 +233,9 @@ impl Gossip {
                 }
                 Ok(())
             }
-            // The digests differ, so the sync goes on with an exchange of the differing entries. Releases up to 0.4.0
-            // do not name the `sender`.
+            // The digests differ, so the sync goes on with an exchange of the differing entries.
             Reply::Differ(their_hashes, sender, buckets, their_failed) => {
-                if let Some(id) = sender {
-                    self.require_introduction(to, id, now)?;
-                }
+                self.require_introduction(to, sender, now)?;
 
                 let their_hashes = tcp_messages::get_hashes(&their_hashes);
                 let me = self.parts.swim.me().id;
@@ -256,6 +254,16 @@ impl Gossip {
                     .parts
                     .decode_state(state)
                     .map_err(|error| error.to_string())?;
+
+                if self
+                    .parts
+                    .members
+                    .is_outdated(&state.sender, &state.records)
+                {
+                    let mismatch = PeerProtocolMismatch::Older;
+                    self.parts.joining.record_protocol(to, Some(mismatch), now);
+                    return Err(mismatch.explain());
+                }
 
                 let is_unexpected = expected.is_some_and(|id| id != state.sender.id);
                 if is_unexpected {
@@ -401,11 +409,11 @@ impl Gossip {
         Ok(())
     }
 
-    /// Starts the second step of a sync, on the connection of the first if the `recipient` has named itself.
+    /// Starts the second step of a sync, on the connection of the first.
     fn resolve_difference(
         &mut self,
         dial: &QueuedDial,
-        recipient: Option<NodeId>,
+        recipient: NodeId,
         mut difference: SyncDifference,
         now: Instant,
     ) {
@@ -415,18 +423,14 @@ impl Gossip {
             .anti_entropy
             .first_batch(dial.to, difference.wanted);
 
-        if let Some(id) = recipient {
-            let next = QueuedDial {
-                purpose: DialPurpose::SyncEntries,
-                ..*dial
-            };
-            let content = DialContent::encode(&self.entries_request(&difference));
-            self.parts
-                .link
-                .continue_request(next, content, Recipient::Identified(id));
-        } else {
-            self.send_entries((dial.to, None), &difference, now);
-        }
+        let next = QueuedDial {
+            purpose: DialPurpose::SyncEntries,
+            ..*dial
+        };
+        let content = DialContent::encode(&self.entries_request(&difference));
+        self.parts
+            .link
+            .continue_request(next, content, Recipient::Identified(recipient));
         self.sync_soon_after(&difference, now);
     }
 
@@ -453,13 +457,12 @@ impl Gossip {
             .parts
             .state_of(&difference.lacking, &difference.lacking_statuses);
 
-        // Earlier releases read only the first list, and send every entry with its record.
+        // The first list has every wanted entry, and the second repeats those that need no record.
         let statuses = &difference.wanted_statuses;
         let wanted = tcp_messages::put_hashes(difference.wanted.iter().chain(statuses).copied());
         let statuses =
             (!statuses.is_empty()).then(|| tcp_messages::put_hashes(statuses.iter().copied()));
 
-        // `checked` tells the peer that this node checks whom it dials, so the state is not declined as misaddressed.
         Request::SyncEntries(offered.encode().checked(), wanted, statuses)
     }
 

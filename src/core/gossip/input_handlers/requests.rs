@@ -4,25 +4,24 @@ use std::{net::SocketAddr, time::Instant};
 
 use bytes::Bytes;
 
-use crate::gossip::{
-    Gossip,
-    component_dispatch::GossipPhase,
-    detector::Transport,
-    encoding::{
-        cbor::FrameError,
-        packet::SwimPacket,
-        tcp_messages::{
-            self, EmbeddedDatagrams, EncodedState, EntryHash, Reply, Request, SharedState,
-            StateIntent,
-        },
-    },
-    inter_component_action::Dissemination,
-    net::tcp_results::InboundRequest,
-    output::Event,
-    read_only_context::gossip_context,
-    sync::anti_entropy::{self},
-};
 use crate::{
+    bootstrap::incompatible_peers::PeerProtocolMismatch,
+    gossip::{
+        Gossip,
+        component_dispatch::GossipPhase,
+        detector::Transport,
+        encoding::{
+            packet::SwimPacket,
+            tcp_messages::{
+                self, EmbeddedDatagrams, EncodedState, EntryHash, Reply, Request, SharedState,
+            },
+        },
+        inter_component_action::Dissemination,
+        net::{packet_io::is_same_host, tcp_results::InboundRequest},
+        output::Event,
+        read_only_context::gossip_context,
+        sync::anti_entropy,
+    },
     signing::SignatureWithKey,
     wire::{MAX_DATAGRAM, PacketOrigin},
 };
@@ -30,6 +29,14 @@ use crate::{
 /// Maximum size of a bootstrap protocol message in bytes. The largest messages consist mostly of recorded operator
 /// commands, such as `forget`: up to 1,024 commands of 250 bytes each.
 const MAX_BOOTSTRAP_MESSAGE: usize = 1 << 20;
+
+/// Why a request gets no ordinary reply.
+enum Rejection {
+    /// It is malformed or not allowed, and the connection is closed.
+    Invalid,
+    /// Its sender runs a release that this agent refuses, and is told so.
+    Outdated,
+}
 
 impl Gossip {
     /// Processes a request frame from an inbound connection and returns the response frame, or `None` if the request is
@@ -60,27 +67,30 @@ impl Gossip {
             self.answer_request(from, request, origin, now)
         } else if self.parts.phase.is_leaving() && is_fetch {
             // The peer fetches the last record, which this node has announced.
-            Some(Reply::State(self.parts.last_state().encode()))
+            Ok(Reply::State(self.parts.last_state().encode()))
         } else {
-            Some(Reply::Declined)
+            Ok(Reply::Declined)
         };
         self.parts.finish_input(now);
 
-        let reply = reply?;
-        Some(self.parts.link.seal_reply(&reply, origin))
+        match reply {
+            Ok(reply) => Some(self.parts.link.seal_reply(&reply, origin)),
+            Err(Rejection::Outdated) => Some(self.parts.link.seal_upgrade_required(origin)),
+            Err(Rejection::Invalid) => None,
+        }
     }
 
-    /// Handles a request, which is `None` if it was malformed. Returns the reply, or `None` to send none.
+    /// Handles a request, which is `None` if it was malformed.
     fn answer_request(
         &mut self,
         from: SocketAddr,
         request: Option<Request>,
         origin: Option<PacketOrigin>,
         now: Instant,
-    ) -> Option<Reply> {
+    ) -> Result<Reply, Rejection> {
         let Some(request) = request else {
             self.parts.link.count_refused();
-            return None;
+            return Err(Rejection::Invalid);
         };
 
         match request {
@@ -91,59 +101,57 @@ impl Gossip {
                 let reply = self
                     .parts
                     .anti_entropy
-                    .answer_digest(from, digest, &buckets, failed, &context);
+                    .answer_digest(digest, &buckets, failed, &context);
                 if matches!(reply, Reply::Differ(..)) {
                     self.parts.link.expect_follow_up();
                 }
-                Some(reply)
+                Ok(reply)
             }
             Request::SyncEntries(state, wanted, statuses) => {
                 let statuses = statuses.map(Vec::from).unwrap_or_default();
-                self.answer_sync_entries(from, state, &wanted, &statuses, now)
+                self.answer_sync_entries(from, state, &wanted, &statuses, origin, now)
             }
             Request::Exchange(state) => self.answer_exchange(from, state, origin, now),
             // A validly signed message is passed on as an event and acknowledged. Any other gets no reply.
             Request::Bootstrap(seal, message) => self.answer_bootstrap(seal, message.into()),
             Request::Keys(request) => {
                 // Without encryption the caller is not authenticated, so keyring requests are rejected.
-                let keyring = self.parts.link.keyring()?;
+                let keyring = self.parts.link.keyring().ok_or(Rejection::Invalid)?;
 
                 let mut out = Vec::new();
                 // A requested change is only emitted as an event, so the reply shows the keyring before the change.
                 let reply = self.parts.keyring_rpc.answer(&request, keyring, &mut out);
                 self.run_actions(out, now);
-                reply.map(Reply::Keys)
+                reply.map(Reply::Keys).ok_or(Rejection::Invalid)
             }
             Request::Swim(message) => {
                 if message.len() > MAX_DATAGRAM {
                     self.parts.link.count_refused();
-                    return None;
+                    return Err(Rejection::Invalid);
                 }
-                Some(self.answer_swim(from, &message, now))
+                Ok(self.answer_swim(from, &message, now))
             }
             // Only a requester that holds this node's own key gets a proof.
-            Request::Challenge(challenge) => {
-                self.parts.answer_challenge(&challenge).map(Reply::Proof)
-            }
+            Request::Challenge(challenge) => self
+                .parts
+                .answer_challenge(&challenge)
+                .map(Reply::Proof)
+                .ok_or(Rejection::Invalid),
         }
     }
 
     /// Answers a request that offers member entries and asks for those with the encoded hashes `wanted`. The peer
     /// has the records of those that are also in `statuses`.
-    ///
-    /// Returns `None` if the offered state cannot be decoded, and declines the request if it was meant for a previous
-    /// holder of this node's address.
     fn answer_sync_entries(
         &mut self,
         from: SocketAddr,
         state: EncodedState,
         wanted: &[u8],
         statuses: &[u8],
+        origin: Option<PacketOrigin>,
         now: Instant,
-    ) -> Option<Reply> {
-        let Some(offered) = self.decode_request_state(state, now).ok()? else {
-            return Some(Reply::Declined);
-        };
+    ) -> Result<Reply, Rejection> {
+        let offered = self.decode_request_state(from, state, origin, now)?;
         // A connection from the sender's advertised IP lifts the anti-amplification limits for that address.
         self.parts
             .link
@@ -152,37 +160,32 @@ impl Gossip {
         let wanted = tcp_messages::get_hashes(wanted);
         let statuses = tcp_messages::get_hashes(statuses);
         let entries = self.exchange_entries(offered, &wanted, &statuses, now);
-        Some(Reply::State(entries.encode()))
+        Ok(Reply::State(entries.encode()))
     }
 
     /// Answers a push/pull exchange: merges the peer's state and returns this node's. An identity query gets only this
     /// node's identity.
-    ///
-    /// Returns `None` if the peer's state cannot be decoded, and declines the request if it was meant for a previous
-    /// holder of this node's address.
     fn answer_exchange(
         &mut self,
         from: SocketAddr,
         state: EncodedState,
         origin: Option<PacketOrigin>,
         now: Instant,
-    ) -> Option<Reply> {
+    ) -> Result<Reply, Rejection> {
         let own_addr = self.parts.swim.me().addr();
         if state.sender().is_ok_and(|peer| peer.addr() == own_addr) {
             self.callers.record_own_dial(from.ip());
         }
 
-        if state.intent() == StateIntent::IdentityQuery {
+        if state.is_identity_query() {
             // The connection stays open for the real request.
             self.parts.link.expect_follow_up();
             let identity = SharedState::empty(self.parts.swim.me());
-            return Some(Reply::State(identity.encode()));
+            return Ok(Reply::State(identity.encode()));
         }
 
         let is_list_only = state.is_list_only();
-        let Some(state) = self.decode_request_state(state, now).ok()? else {
-            return Some(Reply::Declined);
-        };
+        let state = self.decode_request_state(from, state, origin, now)?;
         let sender = state.sender;
         // Later packets to the sender use its encryption key. If it has connected from its advertised IP, the
         // anti-amplification limits for that address are lifted.
@@ -199,50 +202,68 @@ impl Gossip {
         if is_list_only {
             // A partial state makes the peer follow up with a sync.
             own_state.is_partial = true;
-            return Some(Reply::State(own_state.list_for(sender.id).encode()));
+            return Ok(Reply::State(own_state.list_for(sender.id).encode()));
         }
 
         // `limit_for` keeps only as many metadata records as the peer verifies per frame.
-        Some(Reply::State(own_state.limit_for(sender.id).encode()))
+        Ok(Reply::State(own_state.limit_for(sender.id).encode()))
     }
 
     /// Verifies a bootstrap message, hands it to the caller and acknowledges it.
-    fn answer_bootstrap(&mut self, seal: SignatureWithKey, message: Vec<u8>) -> Option<Reply> {
+    fn answer_bootstrap(
+        &mut self,
+        seal: SignatureWithKey,
+        message: Vec<u8>,
+    ) -> Result<Reply, Rejection> {
         if message.len() > MAX_BOOTSTRAP_MESSAGE {
             self.parts.link.count_refused();
-            return None;
+            return Err(Rejection::Invalid);
         }
         let Ok(sender) = self.parts.local_key.verify_sender(seal, &message) else {
             self.parts.link.count_refused();
-            return None;
+            return Err(Rejection::Invalid);
         };
+
+        if self.parts.members.runs_outdated_release(&sender) {
+            self.parts.link.count_refused();
+            return Err(Rejection::Outdated);
+        }
 
         self.parts
             .events
             .push_back(Event::Founding(sender, message));
-        Some(Reply::Ack)
+        Ok(Reply::Ack)
     }
 
-    /// Decodes the state in a request. Returns `None` if it was meant for a previous holder of this node's address.
+    /// Decodes the state in a request. An outdated sender is recorded, because an incompatible agent blocks bootstrap.
     fn decode_request_state(
         &mut self,
+        from: SocketAddr,
         state: EncodedState,
+        origin: Option<PacketOrigin>,
         now: Instant,
-    ) -> Result<Option<SharedState>, FrameError> {
-        // A sender that has checked whom it dials cannot have misaddressed its state. Releases up to 0.4.0 do not
-        // check.
-        let is_checked = state.intent() == StateIntent::Checked;
-        let state = self.parts.decode_state(state)?;
-        if is_checked {
-            return Ok(Some(state));
+    ) -> Result<SharedState, Rejection> {
+        let state = self
+            .parts
+            .decode_state(state)
+            .map_err(|_| Rejection::Invalid)?;
+        if !self
+            .parts
+            .members
+            .is_outdated(&state.sender, &state.records)
+        {
+            return Ok(state);
         }
 
-        let context = gossip_context!(self.parts, now);
-        let is_misaddressed = self.parts.joining.is_misaddressed(&state, &context);
-        if is_misaddressed {
-            return Ok(None);
+        // Without encryption anyone could claim the address, so its IP must match the connection's source.
+        let addr = state.sender.addr();
+        if origin.is_some() || is_same_host(from, addr) {
+            self.parts
+                .joining
+                .record_protocol(addr, Some(PeerProtocolMismatch::Older), now);
         }
-        Ok(Some(state))
+        self.parts.link.count_refused();
+        Err(Rejection::Outdated)
     }
 
     /// Processes a SWIM message received over TCP and returns the engine's responses for the same connection.

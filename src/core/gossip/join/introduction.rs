@@ -12,8 +12,7 @@ use std::{
 
 use crate::{
     gossip::{
-        encoding::tcp_messages::SharedState, identity::peer::Peer, inter_component_action::Action,
-        read_only_context::GossipContext,
+        identity::peer::Peer, inter_component_action::Action, read_only_context::GossipContext,
     },
     node::NodeId,
 };
@@ -33,7 +32,6 @@ const MAX_UNKNOWN_NODES: usize = 1_024;
 const MAX_CALLERS: usize = 64;
 
 /// How current the seeds are.
-#[doc(hidden)]
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SeedListings {
     /// When a provider last returned each seed. A seed without an entry never becomes outdated.
@@ -58,7 +56,7 @@ pub(crate) struct Introductions {
     listings: SeedListings,
     /// The members of the previous run.
     remembered: BTreeSet<NodeId>,
-    /// Cached addresses without a node id, as releases up to 0.4.0 saved them. They stand in for the previous run's
+    /// Cached addresses without a node id, as in a state directory without `peer-ids.json`. They stand in for the previous run's
     /// members until this node has met one, and not before `trust_unidentified_at`.
     unidentified: BTreeSet<SocketAddr>,
     trust_unidentified_at: Option<Instant>,
@@ -280,31 +278,5 @@ impl Introductions {
 
         let is_recent = context.now < unknown.last_seen + UNKNOWN_NODE_BACKOFF;
         is_recent && !self.is_confirmed(addr, unknown) && !self.knows(unknown.id, context)
-    }
-
-    /// Returns true if `state`, from an agent that does not check whom it dials, was meant for a previous holder of
-    /// this node's address, who may have belonged to another deployment.
-    ///
-    /// The sender may also be in this node's own cluster, which this node then joins through its seeds. A node that
-    /// has no way to do so can only be found by others, and accepts the state.
-    pub(super) fn is_misaddressed(
-        &self,
-        state: &SharedState,
-        has_seeds: bool,
-        context: &GossipContext<'_>,
-    ) -> bool {
-        let finds_own_cluster = self.listings.finds_all_hosts || has_seeds;
-        if !finds_own_cluster || self.knows(state.sender.id, context) {
-            return false;
-        }
-
-        let me = context.me();
-        // The sender expects another node here if its list has this node's address but not its id.
-        let lists_my_id = state.members.iter().any(|member| member.peer.id == me.id);
-        let lists_my_addr = state
-            .members
-            .iter()
-            .any(|member| member.peer.addr() == me.addr());
-        lists_my_addr && !lists_my_id
     }
 }

@@ -25,7 +25,7 @@ impl DatacenterKey {
         self != Self::UNNAMED
     }
 
-    /// Returns true if the datacenters differ. A member that announces none, such as an agent of an earlier release, is
+    /// Returns true if the datacenters differ. A member that announces none is
     /// local to every other.
     pub(crate) fn is_remote_from(self, other: Self) -> bool {
         self != other && self.is_named() && other.is_named()

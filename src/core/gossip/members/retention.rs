@@ -36,8 +36,6 @@ pub(crate) struct Retention {
     horizon: Option<Instant>,
     /// True if a member is listed only because it is a voter.
     has_overdue_voter: bool,
-    /// Set in simulations of earlier releases, which remove members only by age.
-    is_unbounded: bool,
 }
 
 /// A member that has failed or left.
@@ -82,11 +80,6 @@ impl Retention {
 
     pub(super) fn is_voter(&self, id: &NodeId) -> bool {
         self.voters.contains(id)
-    }
-
-    #[cfg(feature = "simulation")]
-    pub(crate) fn disable_bounds(&mut self) {
-        self.is_unbounded = true;
     }
 
     /// Returns true if peers may list other departed members than this node, however often they sync.
@@ -154,7 +147,7 @@ impl Retention {
     /// Returns the latest time since which enough members have come and gone to displace earlier departures.
     fn displaced_before(&self, departures: &[Departure], live_members: usize) -> Option<Instant> {
         // During a bootstrap, any member that a peer reports may be a server whose vote counts.
-        if self.is_unbounded || !self.possible_voters.is_empty() {
+        if !self.possible_voters.is_empty() {
             return None;
         }
 

@@ -258,6 +258,12 @@ impl Link {
         )))
     }
 
+    /// Encodes the reply that tells an outdated agent to upgrade.
+    pub(crate) fn seal_upgrade_required(&mut self, origin: Option<PacketOrigin>) -> Bytes {
+        self.wire
+            .seal_reply(Kind::Reply, &protocol_version::upgrade_required(), origin)
+    }
+
     /// Encodes a reply and, with encryption, encrypts it and binds it to the request identified by `origin`.
     pub(crate) fn seal_reply(&mut self, reply: &Reply, origin: Option<PacketOrigin>) -> Bytes {
         self.wire
@@ -307,10 +313,7 @@ impl Link {
         // Reduce all kinds of failure to one message. An incompatible peer is a failure even if its response is
         // readable.
         let response = if let Some(mismatch) = mismatch {
-            Err(format!(
-                "incompatible agent ({mismatch}): {}",
-                mismatch.remedy()
-            ))
+            Err(mismatch.explain())
         } else {
             match reply {
                 Ok(opened) => opened.map_err(|error| error.to_string()),
@@ -712,7 +715,7 @@ impl Link {
     }
 }
 
-fn is_same_host(one: SocketAddr, other: SocketAddr) -> bool {
+pub(in crate::gossip) fn is_same_host(one: SocketAddr, other: SocketAddr) -> bool {
     one.ip().to_canonical() == other.ip().to_canonical()
 }
 

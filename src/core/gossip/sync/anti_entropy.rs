@@ -6,8 +6,8 @@ use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 use rand::{rngs::StdRng, seq::IndexedRandom as _};
 
 use super::{
-    announcement_pacer::AnnouncementPacer, buckets::Buckets,
-    lasting_differences::LastingDifferences, probe_digest::DigestComparison, relay::RecordRelay,
+    announcement_pacer::AnnouncementPacer, buckets::Buckets, probe_digest::DigestComparison,
+    relay::RecordRelay,
 };
 use crate::{
     gossip::{
@@ -59,7 +59,6 @@ pub(crate) struct AntiEntropy {
     comparison: DigestComparison,
     relay: RecordRelay,
     pacer: AnnouncementPacer,
-    lasting_differences: LastingDifferences,
     /// The peer of a sync that takes several exchanges, and the hashes of the entries still to be requested from it.
     pending_sync: Option<(SocketAddr, Vec<EntryHash>)>,
 }
@@ -124,7 +123,6 @@ impl AntiEntropy {
             comparison: DigestComparison::default(),
             relay: RecordRelay::default(),
             pacer: AnnouncementPacer::default(),
-            lasting_differences: LastingDifferences::default(),
             pending_sync: None,
         }
     }
@@ -144,8 +142,7 @@ impl AntiEntropy {
     /// Answers a peer's digest: either confirms that the states match or returns the hashes in the differing buckets. A
     /// lasting difference in the departed members mostly counts as a match.
     pub(crate) fn answer_digest(
-        &mut self,
-        from: SocketAddr,
+        &self,
         theirs: EntryHash,
         their_buckets: &[u8],
         their_failed: Option<EntryHash>,
@@ -158,17 +155,6 @@ impl AntiEntropy {
             return Reply::Same;
         }
 
-        if members.is_selective() {
-            let period = context.timing.compare_period;
-            let both = difference ^ failed_difference.rotate_left(1);
-            let is_due = self
-                .lasting_differences
-                .try_report(from.ip(), both, period, context.now);
-            if !is_due {
-                return Reply::Same;
-            }
-        }
-
         let buckets = if difference == 0 {
             Buckets::NONE
         } else {
@@ -177,7 +163,7 @@ impl AntiEntropy {
         let hashes = tcp_messages::put_hashes(buckets.hashes(members).map(|(_, hash)| hash));
         let failed =
             (failed_difference != 0).then(|| tcp_messages::put_hashes(members.failed_hashes()));
-        Reply::Differ(hashes, Some(context.me().id), buckets.encode(), failed)
+        Reply::Differ(hashes, context.me().id, buckets.encode(), failed)
     }
 
     /// Returns true if the scheduled sync may be left out, because the digests in pings would have shown a difference.
@@ -238,7 +224,6 @@ impl AntiEntropy {
     }
 
     /// Returns an early sync after an event that gossip may not have survived, if the peers' pings would not reveal that.
-    /// That is so among earlier releases.
     pub(crate) fn sync_unless_compared(&self, context: &GossipContext<'_>) -> Option<Action> {
         (!self.comparison.has_recent_match(context)).then_some(Action::SyncSoon)
     }

@@ -46,7 +46,7 @@ pub(crate) struct ProbeDigest {
 }
 
 impl ProbeDigest {
-    /// Encodes the digest as an echo of another length than a cookie's, which all earlier releases skip silently.
+    /// Encodes the digest as an echo of another length than a cookie's.
     pub(crate) fn encode(self) -> Vec<u8> {
         let flagged = self.departed | u16::from(self.is_settled);
         [
@@ -222,7 +222,7 @@ impl DigestComparison {
         }
     }
 
-    /// Returns true if a ping has recently shown the same active members. Pings of earlier releases never do.
+    /// Returns true if a ping has recently shown the same active members.
     pub(crate) fn has_recent_match(&self, context: &GossipContext<'_>) -> bool {
         self.matched_at
             .is_some_and(|at| context.now < at + context.timing.compare_period)

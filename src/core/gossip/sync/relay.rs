@@ -18,7 +18,6 @@ use crate::{
         timer_queue::{TimerDelay, TimerEvent},
     },
     node::{NodeId, Role},
-    server_version::MinorVersion,
     wire::MAX_PAYLOAD,
 };
 
@@ -30,8 +29,6 @@ pub(crate) const MAX_RELAYED_PER_MERGE: usize = 5;
 const MAX_RANDOM_RECIPIENTS: usize = 2;
 /// Maximum number of recipients on each side of this node in id order.
 const MAX_PER_DIRECTION: usize = 4;
-/// Earlier agents gossip a record to random members instead, which can miss their neighbours.
-const FIRST_RELAYING_VERSION: MinorVersion = MinorVersion { major: 0, minor: 5 };
 /// Maximum number of waiting records, which take about six rounds.
 const MAX_WAITING: usize = 32;
 
@@ -215,7 +212,7 @@ impl RecordRelay {
     }
 }
 
-/// Returns the neighbours and the random recipients. If a neighbour is suspect, runs an earlier release or is one of
+/// Returns the neighbours and the random recipients. If a neighbour is suspect or is one of
 /// the owners of the `records`, it may not relay every record, so the next one is included.
 fn recipients(
     records: &[&WaitingRecord],
@@ -262,12 +259,9 @@ fn up_to_first_relay(
 
 /// Returns true if `peer` can be relied on to relay the records of all `owners`.
 fn will_relay(peer: &Peer, owners: &[NodeId], context: &GossipContext<'_>) -> bool {
-    let record = context.members.record(&peer.id);
-    let version = record.and_then(|record| MinorVersion::parse(record.agent_version()?));
-    let supports_relaying = version.is_some_and(|version| version >= FIRST_RELAYING_VERSION);
     let is_alive = matches!(context.members.liveness(peer), MemberLiveness::Alive { .. });
 
-    supports_relaying && is_alive && !owners.contains(&peer.id)
+    is_alive && !owners.contains(&peer.id)
 }
 
 /// Returns true for a server that does not announce a cluster, although this node does. Having joined, it fetches the

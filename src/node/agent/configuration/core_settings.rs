@@ -42,7 +42,7 @@ pub(crate) fn metadata(config: &Config, advertised: SocketAddr) -> Metadata {
     let mut tags = config.tags.clone();
     let host = kubernetes::node_name().filter(|name| check_tag_value(name).is_ok());
     for (tag, value) in [
-        (ReservedTag::Datacenter, &config.flags.datacenter),
+        (ReservedTag::Datacenter, &config.datacenter),
         (ReservedTag::Host, &host),
     ] {
         tag.write(&mut tags, value.as_deref().or(tag.of(&config.tags)));
@@ -73,7 +73,7 @@ pub(crate) fn bootstrap_config(
     // can change the membership (`ability`), the leader's agent adds the server before it starts. Otherwise the server
     // starts at once, and the agents do not arrange its membership.
     let join_method = match driver {
-        Some(driver) if driver.kind().facts().takes_place_itself => ServerJoinMethod::ByItself,
+        Some(driver) if driver.kind().properties().takes_place_itself => ServerJoinMethod::ByItself,
         Some(driver) if driver.ability().is_some() => ServerJoinMethod::Admitted,
         Some(_) | None => ServerJoinMethod::Free,
     };
@@ -108,7 +108,7 @@ pub(crate) fn timing(config: &Config) -> Timing {
         Profile::Lan => Timing::LAN,
         Profile::Wan => Timing::WAN,
     };
-    let probe_interval = config.flags.member.probe_interval;
+    let probe_interval = config.member.probe_interval;
     Timing {
         probe_period: probe_interval.unwrap_or(timing.probe_period),
         reap_failed: config.reap_failed.0,

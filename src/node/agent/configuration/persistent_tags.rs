@@ -10,7 +10,7 @@ use crate::{
 
 /// Applies the stored changes. If they no longer fit beside the configured tags, the agent starts without them.
 pub(crate) fn restore(config: Config, sources: Sources) -> (Config, Sources) {
-    if !config.flags.member.persists_tags {
+    if !config.member.persists_tags {
         return (config, sources);
     }
 
@@ -40,7 +40,7 @@ fn with_stored_tags(config: &Config, sources: &Sources) -> Result<(Config, Sourc
 
 /// Stores the tag overrides of `next`, if they differ from those of `stored`.
 pub(crate) async fn save(config: &Config, stored: &Sources, next: &Sources) -> Result<(), String> {
-    if !config.flags.member.persists_tags || stored.tag_overrides() == next.tag_overrides() {
+    if !config.member.persists_tags || stored.tag_overrides() == next.tag_overrides() {
         return Ok(());
     }
 

@@ -123,7 +123,7 @@ impl ConfigReloader {
         // Announcing the new endpoints and tags is the last step that can fail. It comes before any change in memory, so
         // that a failure leaves the old configuration fully in place.
         let metadata = core_settings::metadata(&config, handle.snapshot().about.advertised);
-        let checks = &config.flags.member.endpoint_checks;
+        let checks = &config.member.endpoint_checks;
         let announcement = announce(metadata.clone(), handle);
         let reload = own_endpoints::reload(checks, &metadata.endpoints, announcement, handle);
         if let Err(error) = reload.await {

@@ -10,7 +10,7 @@ use chronik_core::view::{
 use super::handler::Handler;
 use crate::{
     notice::{self, Event, Subject},
-    snapshot::FullSnapshot,
+    snapshot::Snapshot,
 };
 
 #[derive(Debug, Default)]
@@ -28,7 +28,7 @@ impl Dispatcher {
     }
 
     /// Handles the new events of a snapshot. Call it for every snapshot.
-    pub(crate) fn dispatch(&mut self, events: Vec<Arc<Event>>, snapshot: &FullSnapshot) {
+    pub(crate) fn dispatch(&mut self, events: Vec<Arc<Event>>, snapshot: &Snapshot) {
         if self.handlers.is_empty() {
             return;
         }
@@ -96,11 +96,11 @@ mod tests {
     };
 
     use super::*;
-    use crate::{config::event_hook::AnyEventHook, http::fixture};
+    use crate::{config::event_hook::EventHook, http::fixture};
 
     #[tokio::test]
     async fn agent_that_is_cut_off_withholds_a_failure_only_while_the_service_works() {
-        let handlers = Handler::all(&[AnyEventHook::parse("*=cat").unwrap()]);
+        let handlers = Handler::all(&[str::parse::<EventHook>("*=cat").unwrap()]);
         let mut dispatcher = Dispatcher::new(handlers.clone());
 
         let mut public = fixture::snapshot(0);
@@ -124,7 +124,7 @@ mod tests {
             server: UsableServer::of(&serving, None).into(),
         };
         let cut_off = |members| Arc::new(View::new(Completeness::CutOff, members));
-        let mut snapshot = FullSnapshot::new(public.into());
+        let mut snapshot = public;
 
         snapshot.view = cut_off(vec![listed]);
         dispatcher.dispatch(vec![both_failed.into()], &snapshot);

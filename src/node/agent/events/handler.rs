@@ -4,16 +4,16 @@ use std::{convert::Infallible, time::Duration};
 
 use chronik_core::{membership::ReservedTag, string_enum::StringEnum as _};
 use chronik_os::clock::now;
-use chronik_servers::run_handler;
+use chronik_providers::subprocess::run_handler;
 use futures_util::future::join_all;
 use tokio::{process::Command, sync::watch, time::timeout};
 
 use super::queue::EventQueue;
 use crate::{
     api::notices,
-    config::event_hook::AnyEventHook,
+    config::event_hook::EventHook,
     handle::{Handle, Stopped},
-    notice::{Event, EventKind},
+    notice::{Event, EventName},
     snapshot::Snapshot,
 };
 
@@ -28,12 +28,12 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
 pub(crate) struct Handler {
     /// Identifies the handler across restarts of the agent.
     pub(crate) id: String,
-    pub(crate) hook: AnyEventHook,
+    pub(crate) hook: EventHook,
     queue: watch::Sender<EventQueue>,
 }
 
 impl Handler {
-    pub(crate) fn all(hooks: &[AnyEventHook]) -> Vec<Self> {
+    pub(crate) fn all(hooks: &[EventHook]) -> Vec<Self> {
         let mut handlers = Vec::new();
         for (position, hook) in hooks.iter().enumerate() {
             // The text lacks the command's arguments, so several handlers may have the same.
@@ -92,7 +92,7 @@ impl Handler {
                 );
             }
 
-            if first.kind != EventKind::ServersChanged {
+            if first.kind != EventName::ServersChanged {
                 continue;
             }
             if result.is_ok() {

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use crate::notice::{Event, EventKind};
+use crate::notice::{Event, EventName};
 
 /// Room for one user event from each member of a large fleet.
 pub(crate) const MAX_QUEUED: usize = 1024;
@@ -16,7 +16,7 @@ pub(super) struct EventQueue {
 impl EventQueue {
     /// Adds an event. A list of servers replaces the one that waits, and is the only event that a full queue never drops.
     pub(super) fn push(&mut self, event: Event) {
-        let is_list = |event: &Event| event.kind == EventKind::ServersChanged;
+        let is_list = |event: &Event| event.kind == EventName::ServersChanged;
         if is_list(&event) {
             self.events.retain(|queued| !is_list(queued));
         }
@@ -40,7 +40,7 @@ impl EventQueue {
             return Vec::new();
         };
 
-        let count = if kind == EventKind::User {
+        let count = if kind == EventName::User {
             1
         } else {
             self.events

@@ -14,12 +14,12 @@ use chronik_core::{
     quorum::{Missing, Quorum, QuorumStatus},
     view::member_events::{self, MemberChange},
 };
-use chronik_os::kubernetes;
 use chronik_rules::status::{Advice, Code, Problem, Progress, ServerStatus, Status, Task};
 
 use super::datacenter_notices::DatacenterOutages;
 use crate::{
     notice::{self, Event, EventTemplate, Subject, Tally},
+    platform,
     snapshot::{Discovery, LostVoters, Snapshot},
 };
 
@@ -137,7 +137,7 @@ impl SnapshotDiffer {
             }
 
             *notice_state = DataLossNotice::Logged;
-            let fix = kubernetes::platform().describe(&problem.advice);
+            let fix = platform::current().describe(&problem.advice);
             notices.push(Event::new(
                 &notice::VOTER_DATA_LOST,
                 (now, now),
@@ -444,7 +444,7 @@ impl SnapshotDiffer {
             let hosts = voters.iter().map(|voter| voter.name.clone()).collect();
             steps.push(Advice::On(Task::StartAgent, hosts));
         }
-        if let Some(fix) = kubernetes::platform().describe(&steps) {
+        if let Some(fix) = platform::current().describe(&steps) {
             placeholders.push(("fix", fix));
         }
 

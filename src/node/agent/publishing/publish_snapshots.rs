@@ -29,9 +29,7 @@ use crate::{
     operator::loop_hooks::{Assessment, LoopHooks},
     retry_join::ProviderPoller,
     services::server_list::ShownServers,
-    snapshot::{
-        AgentStartupInfo, Discovery, FullSnapshot, MemberVersions, Snapshot, StateWriteStats,
-    },
+    snapshot::{AgentStartupInfo, Discovery, MemberVersions, Snapshot, StateWriteStats},
 };
 
 /// Interval at which the other tasks' results are collected, and a snapshot is taken unless the fleet is large and at rest.
@@ -87,7 +85,7 @@ pub(crate) struct Publisher {
     about: Arc<AgentStartupInfo>,
     /// The observed state of the local server, if a driver polls it.
     server: Option<Arc<PolledServerStatus>>,
-    latest: Arc<FullSnapshot>,
+    latest: Arc<Snapshot>,
     /// Wakes the readers that wait for a change.
     snapshots: watch::Sender<Arc<Snapshot>>,
     server_changes: ServerChanges,
@@ -107,6 +105,11 @@ impl Publisher {
         let now = about.started.instant;
         let first = Arc::new(Snapshot {
             notices: Arc::new(History::starting_after(about.index_base())),
+            servers: ShownServers {
+                index: about.index_base(),
+                ..ShownServers::default()
+            },
+            versions: versions(machine),
             ..snapshot(
                 machine,
                 &about,
@@ -119,16 +122,11 @@ impl Publisher {
 
         let differ = SnapshotDiffer::new(&first);
         let (snapshots, receiver) = watch::channel(first.clone());
-        let latest = Arc::new(FullSnapshot {
-            versions: versions(machine),
-            ..FullSnapshot::new(first)
-        });
-        sources.channels.latest.send_replace(Some(latest.clone()));
 
         let publisher = Self {
             about,
             server: None,
-            latest,
+            latest: first,
             snapshots,
             server_changes: ServerChanges::default(),
             differ,
@@ -162,7 +160,7 @@ impl Publisher {
         self.schedule.record_activity(now);
     }
 
-    pub(crate) fn latest(&self) -> &Arc<FullSnapshot> {
+    pub(crate) fn latest(&self) -> &Arc<Snapshot> {
         &self.latest
     }
 
@@ -283,6 +281,7 @@ impl Publisher {
             budgets: quotas,
             writes,
             notices: last.notices.clone(),
+            versions: last.versions.clone(),
             ..snapshot(
                 machine,
                 &self.about,
@@ -334,9 +333,8 @@ impl Publisher {
         }
         let new_events = record_notices(notices, &mut next);
 
-        let mut member_versions = last.versions.clone();
         if last.membership.index != next.membership.index {
-            member_versions = versions(machine);
+            next.versions = versions(machine);
             log_changes(&last.membership, &next.membership);
         }
         // These log the operator's findings, and each reason to wait that has lasted for a few seconds.
@@ -345,14 +343,9 @@ impl Publisher {
         directive_log::log_new(&last, &next);
 
         let has_new_answers = has_new_view || has_new_status || servers.index != last.servers.index;
-        let full = FullSnapshot {
-            public: Arc::new(next),
-            view,
-            servers,
-            versions: member_versions,
-            voter_list: machine.voter_list().clone(),
-        };
-        self.replace_snapshot(full, &sources.channels, has_new_answers);
+        next.view = view;
+        next.servers = servers;
+        self.replace_snapshot(next, has_new_answers);
 
         // The new status is announced only now that its snapshot can be read.
         sources.operator.publish_status(&self.about);
@@ -382,12 +375,7 @@ impl Publisher {
         self.latest.servers.next(list, view)
     }
 
-    fn replace_snapshot(
-        &mut self,
-        next: FullSnapshot,
-        channels: &LoopChannels,
-        has_new_answers: bool,
-    ) {
+    fn replace_snapshot(&mut self, next: Snapshot, has_new_answers: bool) {
         // A reader that waits for a change is not woken for a refresh.
         let wakes_readers = has_new_answers || has_changed(&self.latest, &next);
         if has_new_answers {
@@ -395,9 +383,8 @@ impl Publisher {
         }
 
         self.latest = Arc::new(next);
-        channels.latest.send_replace(Some(self.latest.clone()));
         self.snapshots.send_if_modified(|current| {
-            *current = self.latest.public.clone();
+            *current = self.latest.clone();
             wakes_readers
         });
     }
@@ -444,7 +431,7 @@ fn server_index(snapshot: &Snapshot) -> Option<u64> {
     snapshot.server.as_ref().map(|server| server.index)
 }
 
-/// Builds a read-only view of the agent's current state. The quotas, the write statistics and the notices are left
+/// Builds a read-only view of the agent's current state. What the machine does not know is left
 /// empty for the caller to fill in.
 fn snapshot(
     machine: &Machine,
@@ -469,6 +456,10 @@ fn snapshot(
         joined: machine.gossip().joined(),
         leaving: leave_by.is_some(),
         taken: now,
+        view: Arc::default(),
+        servers: ShownServers::default(),
+        versions: Arc::default(),
+        voter_list: machine.voter_list().clone(),
     }
 }
 

@@ -53,7 +53,7 @@ pub(crate) async fn poll_providers(
     loop {
         let mut tasks = JoinSet::new();
         for poller in pollers {
-            tasks.spawn(poller.run_with(handle.clone(), updates.clone()));
+            tasks.spawn(poller.run(handle.clone(), updates.clone()));
         }
 
         // Let the pollers run until a reload of the configuration provides their replacements. A poller ends only when

@@ -71,8 +71,8 @@ pub(crate) fn restore_recovery(
     driver: Option<&dyn Driver>,
     started: Clock,
 ) {
-    let needs_start =
-        driver.is_some_and(|driver| driver.kind().facts().recovery == Some(Recovery::Start));
+    let needs_start = driver
+        .is_some_and(|driver| driver.kind().properties().recovery_method == Some(Recovery::Start));
     let stored = recovery::load(state, started.wall);
 
     if needs_start && let Some((request, has_expired)) = stored {

@@ -35,7 +35,7 @@ impl SuccessionStore {
     pub(crate) fn open(config: &Config, machine: &mut Machine, seed: u64, now: Instant) -> Self {
         let participation = if config.server.is_some() {
             Participation::Driver
-        } else if config.flags.replace_voters {
+        } else if config.replace_voters {
             Participation::Successor
         } else {
             Participation::Voter

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use chronik_core::{
     bootstrap::{
         ClusterId, Conflict, DataLoss, Decision, EstablishedReport, GoneTarget, OverrideProposal,
-        Reason, ResetRefused, Status, VoterRef, VoterReport, WaitCause,
+        Reason, ResetRefused, Status, VoterRef, VoterReport,
     },
     membership::ReservedTag,
     mode::ServerSigns,
@@ -214,7 +214,7 @@ pub(crate) async fn reset(
     let response = |forgotten, new_id| {
         ok_response(json(&schema::ResetResponse {
             forgotten: Some(forgotten),
-            answer: schema::ResetAnswer { new_id },
+            new_id,
         }))
     };
 
@@ -437,7 +437,7 @@ fn reasons(bootstrap: &Status, snapshot: &Snapshot) -> Vec<schema::ReasonWithCau
     let to_api = |why: &Reason| schema::ReasonWithCause {
         code: why.code().to_owned(),
         message: snapshot.explain(why),
-        cause: WaitCause::of(why).map(|cause| cause.code.to_owned()),
+        cause: why.wait_cause().map(|cause| cause.code.to_owned()),
     };
 
     let mut reasons: Vec<_> = match &bootstrap.decision {

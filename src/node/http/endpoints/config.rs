@@ -43,7 +43,7 @@ pub(crate) async fn get(
         let values = match flag.name {
             "node-name" => vec![config.node_name.to_string()],
             "state-dir" => vec![config.state_dir.display().to_string()],
-            _ => flag.show_parsed(&config.flags),
+            _ => flag.show(&config.flags),
         };
         let origin = config.origins.get(flag.name);
         Setting {

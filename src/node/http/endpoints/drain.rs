@@ -1,6 +1,6 @@
 //! Handles `POST /v1/drain`, which takes this host out of the answers to clients, or puts it back.
 //!
-//! The host announces a drain among the results of its checks (`core/view/check_results`), so that release 0.6.0 also obeys it.
+//! The host announces a drain among the results of its checks (`core/view/check_results`).
 
 use std::time::{Duration, Instant};
 
@@ -63,7 +63,7 @@ pub(crate) async fn post(
 
     if draining {
         require_current_lists(&api.handle)?;
-        let drain_time = api.shared.configuration.now().config.flags.drain_time();
+        let drain_time = api.shared.configuration.now().config.drain_time();
         wait_for_clients(&api.handle, announced_at, drain_time).await?;
         warnings.extend(failed_members_warning(&api.handle.snapshot()));
     }

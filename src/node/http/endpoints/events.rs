@@ -26,7 +26,7 @@ use crate::{
         response::{json::json, problem::Problem},
         state::Api,
     },
-    snapshot::{FullSnapshot, Snapshot},
+    snapshot::Snapshot,
 };
 
 /// The delay after which a disconnected client should reconnect.
@@ -48,7 +48,7 @@ pub(crate) async fn get(
     let permit = api.acquire_long_poll_permit()?;
     api.handle.channels.has_clients.send_replace(true);
 
-    let snapshot = api.handle.full_snapshot();
+    let snapshot = api.handle.snapshot();
     let mut cursor = SseCursor::from_last_event_id(&headers, &snapshot);
     // The event id has no place for the verdict, the planners' assessment of the cluster. Only its changes from now on
     // are sent.
@@ -89,13 +89,13 @@ impl SseSubscriber {
 
             let has_news = |_: &Snapshot| {
                 self.cursor
-                    .is_behind(&self.api, &self.api.handle.full_snapshot())
+                    .is_behind(&self.api, &self.api.handle.snapshot())
             };
             tokio::select! {
                 changed = self.api.handle.wait_for(has_news) => changed.ok()?,
                 () = self.api.shared.shutdown.wait() => return None,
             };
-            let snapshot = self.api.handle.full_snapshot();
+            let snapshot = self.api.handle.snapshot();
             self.pending = self.cursor.catch_up(&self.api, &snapshot);
         }
     }
@@ -186,7 +186,7 @@ impl SseCursor {
 
     /// Returns the server-sent events for everything that has changed between the state last sent to this client and
     /// the agent's current state `now`. Advances the cursor to `now`.
-    fn catch_up(&mut self, api: &Api, now: &FullSnapshot) -> VecDeque<Event> {
+    fn catch_up(&mut self, api: &Api, now: &Arc<Snapshot>) -> VecDeque<Event> {
         let cache = &api.shared.response_cache;
         let mut events = VecDeque::new();
 
@@ -220,7 +220,7 @@ impl SseCursor {
 
         if self.bootstrap != Some(now.founding.index) {
             self.bootstrap = Some(now.founding.index);
-            let body = bootstrap::cached_body(cache, &now.public);
+            let body = bootstrap::cached_body(cache, now);
             events.push_back(event("bootstrap", &body).id(self.event_id(now)));
         }
 
@@ -243,7 +243,7 @@ impl SseCursor {
 }
 
 /// Returns one event for each member that was added, changed or removed since `before`.
-fn member_change_events(before: &Membership, now: &FullSnapshot) -> Vec<Event> {
+fn member_change_events(before: &Membership, now: &Snapshot) -> Vec<Event> {
     let current = &now.membership.members;
     let mut events = Vec::new();
 
@@ -251,7 +251,7 @@ fn member_change_events(before: &Membership, now: &FullSnapshot) -> Vec<Event> {
         let previous = before.members.get(&member.id);
         previous.is_none_or(|previous| !eq_ignoring_measurements(previous, member))
     });
-    for member in members::to_api_members(now, &now.versions, new_or_changed) {
+    for member in members::to_api_members(now, new_or_changed) {
         events.push(event("member", &json(&member)));
     }
 
@@ -373,7 +373,7 @@ mod tests {
     async fn sends_full_state_then_each_change() {
         let (api, snapshots, stop) = fixture::api();
         let cache = &api.shared.response_cache;
-        let initial = api.handle.full_snapshot();
+        let initial = api.handle.snapshot();
 
         // A new client gets one event for each part of the state, with the body of that part's own endpoint. The sample
         // has epoch 5 and the indexes 7, 0 and 1, so the quorum event leaves the id unchanged.
@@ -397,7 +397,7 @@ mod tests {
         );
         assert_eq!(
             state[2].data.as_bytes(),
-            bootstrap::cached_body(cache, &initial.public).trim_ascii_end()
+            bootstrap::cached_body(cache, &initial).trim_ascii_end()
         );
 
         // Two members change in one snapshot, which raises the members' index to 8.

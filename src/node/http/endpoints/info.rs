@@ -2,7 +2,7 @@
 
 pub(crate) mod settings_to_json;
 
-use std::{path::Path, time::Duration};
+use std::time::Duration;
 
 use axum::{
     extract::State,
@@ -10,16 +10,11 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use chronik_core::membership::former_id;
-use chronik_os::private_file;
 use settings_to_json::settings;
 
 use super::{bootstrap, local_server, members::coordinate};
 use crate::{
-    api::{
-        self,
-        all_settings::{AllSettings, AwsFlags, BackupFlags, MemberFlags},
-    },
-    config::Config,
+    api,
     http::{
         limits::{MAX_BODY_BYTES, MAX_HEAD_BYTES, MAX_HEADERS, MAX_LONG_POLL_WAIT},
         request::query::Query,
@@ -84,10 +79,9 @@ pub(crate) async fn get_self(
             .map(coordinate),
         server,
         driver,
+        former_id: member.and_then(|member| former_id::of(&member.tags)),
     };
-    // This is the id that the agent had before its state file was migrated to ids that derive from a key.
-    let former_id = member.and_then(|member| former_id::of(&member.tags));
-    let body = json(&api::former_id::SelfResponse { myself, former_id });
+    let body = json(&myself);
 
     Ok(IndexedResponse::new(&snapshot, index(&snapshot), body)
         .with_etag_suffix(&self_etag_suffix(&snapshot, is_server_up))
@@ -147,74 +141,10 @@ pub(crate) async fn info(
         counters: snapshot.counters,
     };
 
-    // The released `Settings` type cannot gain fields, so the full set replaces it in the JSON.
-    let all_settings = all_settings(info.config.clone(), &config);
-    let mut info = serde_json::json!(info);
-    info["config"] = serde_json::json!(all_settings);
     let body = json(&info);
 
     // Derive the ETag from the body, because the counters change without increasing the index.
     Ok(IndexedResponse::with_content_etag(index(&snapshot), body).to_response(&headers))
-}
-
-/// Extends the released settings with the newer flags.
-fn all_settings(public: api::Settings, config: &Config) -> AllSettings {
-    let flags = &config.flags;
-    let backup = &flags.backup;
-
-    AllSettings {
-        public,
-        tls: flags.tls.clone(),
-        etcd_enable_auth: flags.etcd_enable_auth,
-        statefulset: flags.statefulset.clone(),
-        server_timeout: humantime::format_duration(flags.server_timeout()).to_string(),
-        aws: AwsFlags {
-            aws_lifecycle_hook: flags.aws_hooks.termination.clone(),
-            aws_launch_hook: flags.aws_hooks.launch.clone(),
-            aws_report_unhealthy: flags.aws_hooks.reports_unhealthy,
-        },
-        backup: BackupFlags {
-            backup: backup.url.as_ref().map(ToString::to_string),
-            backup_interval: humantime::format_duration(backup.interval).to_string(),
-            backup_retention: humantime::format_duration(backup.retention).to_string(),
-            backup_compression: backup.compression().map(str::to_owned),
-            backup_key_file: backup.key_file.as_deref().map(display_key_file),
-            restore_from: backup.restore_from.as_ref().map(ToString::to_string),
-            backup_record_only: backup.is_record_only,
-            auto_recover: backup.auto_recover,
-        },
-        drain_time: humantime::format_duration(flags.drain_time()).to_string(),
-        auto_defrag: flags.auto_defrag,
-        auto_replace: flags.auto_replace,
-        no_periodic_comparison: flags.no_periodic_comparison,
-        replace_voters: flags.replace_voters,
-        member: MemberFlags {
-            probe_interval: flags
-                .member
-                .probe_interval
-                .map(|interval| humantime::format_duration(interval).to_string()),
-            persist_tags: flags.member.persists_tags,
-            endpoint_check: flags
-                .member
-                .endpoint_checks
-                .iter()
-                .map(ToString::to_string)
-                .collect(),
-        },
-        datacenter: flags.datacenter.clone(),
-        metrics: flags.metrics,
-        dns: flags.dns,
-    }
-}
-
-/// Shows a key file by its absolute path if possible, and `env:NAME` as it is.
-fn display_key_file(path: &Path) -> String {
-    if let Ok(absolute) = std::path::absolute(path)
-        && private_file::variable(path).is_none()
-    {
-        return absolute.display().to_string();
-    }
-    path.display().to_string()
 }
 
 /// Describes the gossip encryption by key ids, never by the keys themselves. The first key is used for sending.

@@ -33,7 +33,7 @@ use crate::{
     snapshot::Snapshot,
 };
 
-/// How long a permanent leave waits for the voters to take note. Those of release 0.7.0 never do.
+/// How long a permanent leave waits for the voters to take note.
 const RETIREMENT_TIMEOUT: Duration = Duration::from_secs(5);
 const JOIN_BODY_HINT: &str = r#"send {"addrs":["10.0.0.1:7946"]}"#;
 

@@ -1,6 +1,6 @@
 //! Handles `GET /v1/members`, which lists the members, optionally filtered by status, role, tag and datacenter.
 
-use std::{collections::BTreeMap, net::SocketAddr};
+use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 
 use axum::{
     extract::State,
@@ -11,7 +11,7 @@ use bytes::Bytes;
 use chronik_core::{
     membership::{Coordinate, Member, MemberStatus, datacenter},
     node::{ClusterName, NodeId, Role, TagKey},
-    view::{View, check_failures, check_results},
+    view::{check_failures, check_results},
 };
 use serde::{Serialize, Serializer};
 
@@ -22,7 +22,7 @@ use crate::{
         response::{IndexedResponse, age, json::json, problem::Problem},
         state::Api,
     },
-    snapshot::{FullSnapshot, MemberVersions, Snapshot},
+    snapshot::Snapshot,
 };
 
 /// Handles `GET /v1/members`. A long poll first waits for a change. Only the unfiltered list is cached.
@@ -33,30 +33,23 @@ pub(crate) async fn get(
 ) -> Result<Response, Problem> {
     let query = Query::parse(&uri, &["status", "role", "tag", "datacenter"])?;
     let filter = Filter::from_query(&query)?;
-    let index = |snapshot: &FullSnapshot| snapshot.membership.index;
-    let snapshot = api.full_snapshot(&query, index).await?;
+    let index = |snapshot: &Snapshot| snapshot.membership.index;
+    let snapshot = api.snapshot(&query, index).await?;
 
     let body = if filter.is_empty() {
         cached_body(&api, &snapshot)
     } else {
-        render_members(&snapshot, &snapshot.view, &snapshot.versions, &filter)
+        render_members(&snapshot, &filter)
     };
     Ok(IndexedResponse::new(&snapshot, index(&snapshot), body).to_response(&headers))
 }
 
 /// Returns the unfiltered JSON body of `GET /v1/members`, cached until the agent next publishes its state.
-pub(crate) fn cached_body(api: &Api, snapshot: &FullSnapshot) -> Bytes {
-    let render = || {
-        render_members(
-            snapshot,
-            &snapshot.view,
-            &snapshot.versions,
-            &Filter::default(),
-        )
-    };
+pub(crate) fn cached_body(api: &Api, snapshot: &Arc<Snapshot>) -> Bytes {
+    let render = || render_members(snapshot, &Filter::default());
     api.shared
         .response_cache
-        .entry(&snapshot.public)
+        .entry(snapshot)
         .members
         .get_or_init(render)
         .clone()
@@ -65,21 +58,10 @@ pub(crate) fn cached_body(api: &Api, snapshot: &FullSnapshot) -> Bytes {
 /// Converts the given gossip members to their API form.
 pub(crate) fn to_api_members<'a>(
     snapshot: &'a Snapshot,
-    versions: &'a MemberVersions,
     members: impl Iterator<Item = &'a Member> + 'a,
-) -> impl Iterator<Item = api::VersionedMember> + 'a {
+) -> impl Iterator<Item = api::Member> + 'a {
     let sources = sources(snapshot);
-    members.map(move |member| api::VersionedMember {
-        member: to_api_member(snapshot, member, &sources),
-        version: versions.get(&member.id).map(ToString::to_string),
-        datacenter: datacenter::of(&member.tags).map(str::to_owned),
-        checks: check_results::results_of(member),
-        check_failures: check_failures::of(member)
-            .into_iter()
-            .map(|(endpoint, kind)| (endpoint, kind.to_string()))
-            .collect(),
-        draining: check_results::is_draining(member),
-    })
+    members.map(move |member| to_api_member(snapshot, member, &sources))
 }
 
 /// The member filter from the query string. A member must match all of its conditions.
@@ -168,23 +150,14 @@ fn sources(snapshot: &Snapshot) -> BTreeMap<SocketAddr, &'static str> {
     sources
 }
 
-/// Renders an [`api::VersionedMembers`]. Building that first would take several times the memory of the response.
-fn render_members(
-    snapshot: &Snapshot,
-    view: &View,
-    versions: &MemberVersions,
-    filter: &Filter,
-) -> Bytes {
+/// Renders an [`api::Members`]. Building that first would take several times the memory of the response.
+fn render_members(snapshot: &Snapshot, filter: &Filter) -> Bytes {
     json(&MembersBody {
         cluster: &snapshot.about.cluster,
         myself: snapshot.about.id,
         index: snapshot.membership.index,
-        complete: view.is_complete(),
-        members: MatchingMembers {
-            snapshot,
-            versions,
-            filter,
-        },
+        complete: snapshot.view.is_complete(),
+        members: MatchingMembers { snapshot, filter },
     })
 }
 
@@ -201,7 +174,6 @@ struct MembersBody<'a> {
 /// Converts each member only when it is written.
 struct MatchingMembers<'a> {
     snapshot: &'a Snapshot,
-    versions: &'a MemberVersions,
     filter: &'a Filter,
 }
 
@@ -209,7 +181,7 @@ impl Serialize for MatchingMembers<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let members = self.snapshot.membership.members.values();
         let shown = members.filter(|member| self.filter.matches(member));
-        serializer.collect_seq(to_api_members(self.snapshot, self.versions, shown))
+        serializer.collect_seq(to_api_members(self.snapshot, shown))
     }
 }
 
@@ -246,6 +218,14 @@ fn to_api_member(
         reach: member.reach,
         coordinate: member.coordinate.as_ref().map(coordinate),
         source: source.to_owned(),
+        version: snapshot.versions.get(&member.id).map(ToString::to_string),
+        datacenter: datacenter::of(&member.tags).map(str::to_owned),
+        checks: check_results::results_of(member),
+        check_failures: check_failures::of(member)
+            .into_iter()
+            .map(|(endpoint, kind)| (endpoint, kind.to_string()))
+            .collect(),
+        draining: check_results::is_draining(member),
     }
 }
 
@@ -267,15 +247,12 @@ mod tests {
     /// measured round trip, and a suspect server known only from gossip. Only node-1 is given a version.
     #[test]
     fn serialises_every_member_field() {
-        let versions = [(fixture::id(1), "1.2.3".into())].into();
+        let snapshot = Snapshot {
+            versions: Arc::new([(fixture::id(1), "1.2.3".into())].into()),
+            ..fixture::snapshot(7)
+        };
 
-        let shown = serde_json::to_value(members(
-            &fixture::snapshot(7),
-            &View::default(),
-            &versions,
-            &Filter::default(),
-        ))
-        .unwrap();
+        let shown = serde_json::to_value(members(&snapshot, &Filter::default())).unwrap();
 
         let expected = serde_json::json!({
             "cluster": "chronik", "self": fixture::id(1), "index": 7, "complete": false,
@@ -319,30 +296,16 @@ mod tests {
             )
             .unwrap();
 
-            let shown = members(
-                &snapshot,
-                &View::default(),
-                &MemberVersions::new(),
-                &Filter::from_query(&query).unwrap(),
-            );
+            let shown = members(&snapshot, &Filter::from_query(&query).unwrap());
 
-            let names: Vec<&str> = shown
-                .members
-                .iter()
-                .map(|it| it.member.name.as_str())
-                .collect();
+            let names: Vec<&str> = shown.members.iter().map(|it| it.name.as_str()).collect();
             assert_eq!(names, expected, "{filters}");
         }
     }
 
     /// Parses the response, and checks that the documented type renders it alike.
-    fn members(
-        snapshot: &Snapshot,
-        view: &View,
-        versions: &MemberVersions,
-        filter: &Filter,
-    ) -> api::VersionedMembers {
-        let body = render_members(snapshot, view, versions, filter);
+    fn members(snapshot: &Snapshot, filter: &Filter) -> api::Members {
+        let body = render_members(snapshot, filter);
         let parsed = serde_json::from_slice(&body).unwrap();
         assert_eq!(json(&parsed), body);
         parsed

@@ -12,10 +12,10 @@ use axum::{
 };
 use chronik_backup::backup_state::timestamp;
 use chronik_core::{
-    admission::RepairCause,
     counters::{Counter, Counters},
     membership::MemberStatus,
     quorum::QuorumStatus,
+    shared_state::RepairCause,
     string_enum::StringEnum as _,
 };
 use chronik_os::{log, process_stats::ProcessStats, quota::QuotaUsage};
@@ -44,7 +44,7 @@ use crate::{
     },
     handle::server_metrics::ServerMetrics,
     http::state::Api,
-    notice::EventKind,
+    notice::EventName,
     services::check_summary::ServiceHealth,
     snapshot::Snapshot,
     storage::disk_space::VolumeSpace,
@@ -63,11 +63,10 @@ pub(crate) async fn get(State(api): State<Api>, headers: HeaderMap) -> Response 
         .filter_map(|value| value.to_str().ok())
         .any(|value| value.contains("application/openmetrics-text"));
 
-    let full = api.handle.full_snapshot();
-    let snapshot = full.public.clone();
+    let snapshot = api.handle.snapshot();
     let collector = AgentMetricsCollector {
         has_heartbeat: api.shared.last_report.is_fresh_heartbeat(&snapshot),
-        status: api.handle.status(&full),
+        status: api.handle.status(&snapshot),
         server: api.handle.server_metrics(),
         snapshot,
         unread_quota: api.shared.unread_quota.usage(),
@@ -669,12 +668,9 @@ fn write_event_and_io_metrics(
     page: &mut MetricsPageWriter<'_>,
     snapshot: &Snapshot,
 ) -> fmt::Result {
-    let notices = EventKind::ALL.iter().map(|event| {
-        (
-            [("event", event.word())],
-            snapshot.notices.count_kind(*event),
-        )
-    });
+    let notices = EventName::ALL
+        .iter()
+        .map(|event| ([("event", event.word())], snapshot.notices.count(*event)));
     page.counter(
         "notices",
         "Events reported to operators, such as members joining, failing or leaving.",
@@ -724,16 +720,13 @@ fn write_counter_metrics(page: &mut MetricsPageWriter<'_>, snapshot: &Snapshot) 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{http::fixture, snapshot::FullSnapshot};
+    use crate::http::fixture;
 
     #[test]
     fn output_matches_golden_file() {
         let collector = AgentMetricsCollector {
             snapshot: Arc::new(fixture::snapshot(7)),
-            status: fixture::api()
-                .0
-                .handle
-                .status(&FullSnapshot::new(fixture::snapshot(7).into())),
+            status: fixture::api().0.handle.status(&fixture::snapshot(7)),
             has_heartbeat: false,
             unread_quota: QuotaUsage {
                 name: "api_bytes",

@@ -1,5 +1,7 @@
 //! Handles `GET /v1/quorum`, which returns this agent's view of the quorum.
 
+use std::sync::Arc;
+
 use axum::{
     extract::State,
     http::{HeaderMap, Uri},
@@ -14,7 +16,7 @@ use crate::{
         response::{IndexedResponse, json::json, problem::Problem},
         state::Api,
     },
-    snapshot::{FullSnapshot, Snapshot},
+    snapshot::Snapshot,
 };
 
 pub(crate) async fn get(
@@ -23,41 +25,27 @@ pub(crate) async fn get(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let query = Query::parse(&uri, &[])?;
-    let index = |snapshot: &FullSnapshot| snapshot.quorum.index;
-    let snapshot = api.full_snapshot(&query, index).await?;
+    let index = |snapshot: &Snapshot| snapshot.quorum.index;
+    let snapshot = api.snapshot(&query, index).await?;
     let body = cached_body(&api, &snapshot);
     // A voter can move to another zone without changing the index.
     Ok(IndexedResponse::with_content_etag(index(&snapshot), body).to_response(&headers))
 }
 
 /// Returns the JSON body of `GET /v1/quorum`, cached until the agent next publishes its state.
-pub(crate) fn cached_body(api: &Api, snapshot: &FullSnapshot) -> Bytes {
-    let render = || {
-        let failure_domains = failure_domains::of(snapshot);
-        let report = &snapshot.voter_list;
-        json(&failure_domains::QuorumResponse {
-            quorum: quorum(snapshot),
-            voter_source: report.source,
-            voter_list_restarted: report.is_restarted,
-            voter_list: voter_list(snapshot),
-            failure_domains,
-        })
-    };
+pub(crate) fn cached_body(api: &Api, snapshot: &Arc<Snapshot>) -> Bytes {
+    let render = || json(&quorum(snapshot));
     let cache = &api.shared.response_cache;
-    cache
-        .entry(&snapshot.public)
-        .quorum
-        .get_or_init(render)
-        .clone()
+    cache.entry(snapshot).quorum.get_or_init(render).clone()
 }
 
-fn voter_list(snapshot: &Snapshot) -> Vec<failure_domains::QuorumVoter> {
+fn voter_list(snapshot: &Snapshot) -> Vec<api::QuorumVoter> {
     let cluster = snapshot.founding.cluster.iter();
     let mut list = Vec::new();
 
     for voter in cluster.flat_map(|cluster| &cluster.voters) {
         let agent = snapshot.membership.agent_of(voter);
-        list.push(failure_domains::QuorumVoter {
+        list.push(api::QuorumVoter {
             id: agent.map(|agent| agent.id).or(voter.id),
             name: agent.map_or_else(|| voter.to_string(), |agent| agent.name.to_string()),
         });
@@ -89,5 +77,9 @@ fn quorum(snapshot: &Snapshot) -> api::Quorum {
         missing: missing.collect(),
         stale: quorum.stale,
         reasons: quorum.reasons.clone(),
+        voter_source: snapshot.voter_list.source,
+        voter_list_restarted: snapshot.voter_list.is_restarted,
+        voter_list: voter_list(snapshot),
+        failure_domains: failure_domains::of(snapshot),
     }
 }

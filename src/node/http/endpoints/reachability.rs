@@ -38,7 +38,7 @@ pub(crate) async fn get(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     Query::parse(&uri, &[])?;
-    let snapshot = api.handle.full_snapshot();
+    let snapshot = api.handle.snapshot();
     let me = snapshot.about.id;
     let members = &snapshot.membership;
 

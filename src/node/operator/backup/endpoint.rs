@@ -112,14 +112,7 @@ pub(crate) async fn restore(
 pub(crate) async fn plan(api: &Api, request: Request) -> Result<RecoveryPlan, Problem> {
     // If this agent takes no backups, that error comes before any other.
     link(api)?;
-    if let Some(obstacle) = api
-        .shared
-        .configuration
-        .now()
-        .config
-        .flags
-        .recovery_obstacle()
-    {
+    if let Some(obstacle) = api.shared.configuration.now().config.recovery_obstacle() {
         return Err(Problem::conflict(&format_args!("a recovery {obstacle}")));
     }
 
@@ -232,7 +225,7 @@ pub(crate) async fn cancel(State(api): State<Api>) -> Result<Response, Problem> 
         }
     }
 
-    let status = api.handle.status(&api.handle.full_snapshot());
+    let status = api.handle.status(&api.handle.snapshot());
     Ok(ok_response(json(&status)))
 }
 

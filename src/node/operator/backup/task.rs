@@ -86,7 +86,7 @@ impl BackupTask {
         machine: &mut Machine,
         updates: mpsc::Sender<PendingUpdate>,
     ) -> Option<Self> {
-        let url = config.flags.backup.url.as_ref()?;
+        let url = config.backup.url.as_ref()?;
         if config.role != Role::Server {
             return None;
         }
@@ -100,7 +100,7 @@ impl BackupTask {
         let controller = Box::new(Controller::new(saved, rand::random(), now()));
 
         let (sender, commands) = mpsc::channel(MAX_QUEUED_COMMANDS);
-        let store = BackupStore::open(url, &config.cluster).with_keys(config.flags.backup.keys());
+        let store = BackupStore::open(url, &config.cluster).with_keys(config.backup.keys());
         let link = BackupLink::new(store, snapshots, controller.state().clone(), sender);
 
         machine

@@ -14,7 +14,7 @@ use chronik_servers::PolledServerStatus;
 
 use super::endpoint;
 use crate::{
-    api::voters::RecoverRequestBody,
+    api::voters::RecoverRequest,
     http::{
         request::body::read_json,
         response::{
@@ -40,7 +40,7 @@ pub(crate) async fn post(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
-    let request: RecoverRequestBody = read_json(&headers, body, RECOVER_BODY_HINT).await?;
+    let request: RecoverRequest = read_json(&headers, body, RECOVER_BODY_HINT).await?;
     // A majority of voters that still run without an agent forbids a recovery, so their ports are checked afresh.
     let configuration = api.shared.configuration.now();
     Box::pin(unmanaged_ports::refresh(&api.handle, &configuration.config)).await;
@@ -87,7 +87,7 @@ fn is_store_usable(api: &Api, snapshot: &Snapshot) -> bool {
         let record = state.record.as_ref();
         state.can_restore && record.is_some_and(|record| own.has_current_data(record))
     };
-    // `can_prepare` means that the host answers the question that precedes a recovery, which release 0.3.0 does not.
+    // `can_prepare` means that the host answers the question that precedes a recovery.
     // The state is `Unknown` if the server is neither known to run nor confirmed by `exec` to be stopped.
     let is_host_ready =
         own.can_prepare && own.server != ServerState::Unknown && own.error.is_none();
@@ -96,7 +96,6 @@ fn is_store_usable(api: &Api, snapshot: &Snapshot) -> bool {
         .configuration
         .now()
         .config
-        .flags
         .recovery_obstacle()
         .is_none();
     // `Unread` data only lacks an index so far. Any other position means that the data cannot be checked or used, or
@@ -118,7 +117,7 @@ fn current_voters_response(api: &Api) -> Result<Response, Problem> {
 fn check_recoverable(
     api: &Api,
     snapshot: &Snapshot,
-    request: &RecoverRequestBody,
+    request: &RecoverRequest,
 ) -> Result<ClusterId, String> {
     let me = snapshot.myself().ok_or("this agent is not ready: retry")?;
     // `keep` is a name or a node id. An id that this host had earlier counts too.

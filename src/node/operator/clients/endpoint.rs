@@ -22,7 +22,7 @@ use crate::{
         state::Api,
     },
     services::server_list::{ServerList, ServersUnknown},
-    snapshot::FullSnapshot,
+    snapshot::Snapshot,
 };
 
 pub(crate) async fn get(
@@ -112,16 +112,13 @@ fn parse_port(text: &str) -> Result<NonZeroU16, Problem> {
 }
 
 /// Returns a snapshot and its servers that match the query, after waiting for a change if it is a long poll.
-async fn wait_for_list(
-    api: &Api,
-    query: &Query,
-) -> Result<(Arc<FullSnapshot>, ServerList), Problem> {
+async fn wait_for_list(api: &Api, query: &Query) -> Result<(Arc<Snapshot>, ServerList), Problem> {
     let tags = RequiredTag::all_in(query)?;
     let endpoint = parse_endpoint(query)?;
     api.handle.channels.has_clients.send_replace(true);
 
     let snapshot = api
-        .full_snapshot(query, |snapshot| snapshot.servers.index)
+        .snapshot(query, |snapshot| snapshot.servers.index)
         .await?;
     let mut list = Arc::unwrap_or_clone(snapshot.servers.list.clone().map_err(unavailable)?);
 

@@ -60,9 +60,9 @@ pub(crate) fn health_evidence(handle: &Handle, snapshot: &Snapshot) -> HealthEvi
     HealthEvidence {
         id: snapshot.about.id,
         is_surplus: HealthEvidence::is_surplus(known.decision, reason_codes),
-        is_voter: known.has_vote(Some(handle.voter_list().source)),
+        is_voter: known.has_vote(handle.voter_list().source),
         report: None,
         voters: repair::endpoint::build_voters_response(handle, snapshot).ok(),
-        status: Some(handle.status(&handle.full_snapshot())),
+        status: handle.status(&handle.snapshot()),
     }
 }

@@ -46,13 +46,7 @@ pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) {
 /// Waits for a termination notice, removes the local server, completes the lifecycle hook and makes the agent leave.
 /// Returns at once without `--aws-lifecycle-hook`.
 async fn watch_termination(handle: Handle, configuration: LiveConfig) {
-    let hook = configuration
-        .now()
-        .config
-        .flags
-        .aws_hooks
-        .termination
-        .clone();
+    let hook = configuration.now().config.aws_hooks.termination.clone();
     let Some(hook) = hook else {
         return;
     };

@@ -25,7 +25,7 @@ use crate::{
 pub(crate) async fn get(State(api): State<Api>, uri: Uri) -> Result<Response, Problem> {
     Query::parse(&uri, &[])?;
     let config = api.shared.configuration.now().config.clone();
-    let Some(name) = &config.flags.statefulset else {
+    let Some(name) = &config.statefulset else {
         return Err(Problem::conflict(&"this agent has no --statefulset"));
     };
 

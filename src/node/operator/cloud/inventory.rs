@@ -49,7 +49,7 @@ pub(super) async fn serve(handle: Handle, configuration: LiveConfig) -> Infallib
 /// Returns a digest of where this agent looks for hosts. Returns `None` if it does not replace voters, or if some of its
 /// seeds come from a source that cannot list every host.
 pub(super) fn scope(config: &Config, snapshot: &Snapshot) -> Option<String> {
-    if !config.flags.replace_voters {
+    if !config.replace_voters {
         return None;
     }
 
@@ -73,7 +73,7 @@ pub(super) fn require_tracking(config: &Config, spec: &Spec) -> Result<(), Strin
         .connect(DEFAULT_GOSSIP_PORT)
         .map_err(|error| error.to_string())?;
 
-    let tracks_pods = spec.provider() == "k8s" && config.flags.replace_voters;
+    let tracks_pods = spec.provider() == "k8s" && config.replace_voters;
     if tracks_pods || provider.confirms_termination() {
         return Ok(());
     }

@@ -7,12 +7,11 @@ use std::{
 };
 
 use chronik_core::{
-    admission::VoterCount,
     machine::Machine,
     node::NodeId,
     succession::{Inventory, InventoryRequest},
 };
-use chronik_rules::termination::Terminations;
+use chronik_rules::{admission::VoterCount, termination::Terminations};
 
 use super::statefulset;
 use crate::operator::published::{Changes, Published};

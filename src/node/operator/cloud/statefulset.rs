@@ -2,9 +2,9 @@
 
 use std::{convert::Infallible, time::Duration};
 
-use chronik_core::admission::VoterCount;
 #[cfg(feature = "k8s")]
 use chronik_providers::StatefulSet;
+use chronik_rules::admission::VoterCount;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval between requests while they fail, so that the agents do not burden an API server that is recovering.

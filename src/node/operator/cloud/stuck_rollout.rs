@@ -18,10 +18,10 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// unless `--statefulset` and `--backup` are both set, and the node is named as a pod of that StatefulSet.
 pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) {
     let config = configuration.now().config.clone();
-    let Some(name) = &config.flags.statefulset else {
+    let Some(name) = &config.statefulset else {
         return;
     };
-    if config.flags.backup.url.is_none() {
+    if config.backup.url.is_none() {
         return;
     }
     let Some(ordinal) = pod_ordinal(config.node_name.as_str(), name) else {

@@ -6,7 +6,7 @@ use crate::handle::{Handle, live_config::LiveConfig};
 /// Runs the watchers side by side. They publish a StatefulSet's replicas, let its stuck rollout go on, serve an AWS
 /// Auto Scaling group's hooks and health reports, and ask the platform which hosts exist and which are gone.
 pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) {
-    let name = configuration.now().config.flags.statefulset.clone();
+    let name = configuration.now().config.statefulset.clone();
     let replicas = statefulset::watch(name, |replicas| {
         let cloud = &handle.operator.cloud;
         cloud.state.update(|state| state.replicas = Some(replicas));

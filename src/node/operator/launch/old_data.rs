@@ -119,7 +119,7 @@ pub(crate) fn local(api: &Api, snapshot: &Snapshot) -> Local {
             .keeps_out(snapshot.about.id)
             == Some(true);
     // A StatefulSet runs only the pods that it wants as members, so a removal never keeps a running pod out.
-    let can_be_kept_out = config.flags.statefulset.is_none();
+    let can_be_kept_out = config.statefulset.is_none();
     // The position has diverged if the local data may have acknowledged writes that a recovered cluster lacks.
     let position = snapshot.myself().and_then(Position::of);
 
@@ -138,7 +138,7 @@ pub(crate) fn local(api: &Api, snapshot: &Snapshot) -> Local {
         has_diverged: position.is_some_and(Position::has_diverged),
         may_be_running: operator.repair.get().server_health.state != LocalServerState::Down,
         is_unreadable: operator.launch.host().is_data_unreadable(now()),
-        has_log_index: driver.is_some_and(|driver| driver.kind().facts().data.is_some()),
+        has_log_index: driver.is_some_and(|driver| driver.kind().properties().data.is_some()),
     }
 }
 

@@ -4,8 +4,9 @@ use std::{io, path::Path};
 
 use axum::{body::Body, extract::State, http::HeaderMap, response::Response};
 use chronik_core::{escape::shown, server_version::MinorVersion};
-use chronik_os::{clock::now, mounts};
+use chronik_os::clock::now;
 use chronik_rules::launch::{Disk, Obstacle, ObstacleKind, Report, resume_guard::Resume};
+use chronik_servers::mounts;
 
 use super::old_data;
 use crate::{
@@ -63,7 +64,7 @@ fn handle_report(api: &Api, report: DiskReport) -> DiskVerdict {
         .shared
         .driver
         .as_deref()
-        .map(|driver| driver.kind().facts());
+        .map(|driver| driver.kind().properties());
     let rejoins_on_start = kind.is_some_and(|kind| kind.takes_place_itself);
     let server = snapshot.founding.server.as_ref();
 
@@ -92,7 +93,7 @@ fn handle_report(api: &Api, report: DiskReport) -> DiskVerdict {
     {
         // With `needs_contact`, the start also waits for the agents of a majority of the voters, one of which would
         // know of a removal. A kind that supports `voters recover` is exempt, because it must be able to start alone.
-        let needs_contact = kind.is_some_and(|kind| kind.recovery.is_none());
+        let needs_contact = kind.is_some_and(|kind| kind.recovery_method.is_none());
         let view = (
             &*snapshot.membership,
             &*snapshot.founding,

@@ -108,7 +108,7 @@ fn event(change: &ChangeRecord, agents: &Membership, at: Instant) -> Event {
         (ChangeRecord::LEAVING, None) => " because a host is leaving permanently".to_owned(),
         (_, Some(requester)) => format!(" on a request made at {requester}"),
         (ChangeRecord::REQUESTED, None) => " on request".to_owned(),
-        (ChangeRecord::EXTERNAL, None) => " by the server's own tools or an older agent".to_owned(),
+        (ChangeRecord::EXTERNAL, None) => " by the server's own tools".to_owned(),
         (ChangeRecord::JOINED | ChangeRecord::ADDRESS_CHANGED, None) => " automatically".to_owned(),
         (cause, None) => format!(" automatically ({})", cause.replace('_', " ")),
     };

@@ -25,7 +25,7 @@ use super::{
 };
 use crate::{
     api::voters::{
-        ChangeRequestBody, Member, VoterChangeResponse, VoterChangeStatus, Voters, VotersResponse,
+        Member, VoterChangeRequest, VoterChangeResponse, VoterChangeStatus, Voters,
         WaitingServerEntry,
     },
     handle::Handle,
@@ -129,7 +129,7 @@ pub(crate) fn describe_unknown_state(api: &Api, seen: &PolledServerStatus) -> Op
 async fn forward_change_request(
     api: &Api,
     operation: ChangeOperation,
-    request: ChangeRequestBody,
+    request: VoterChangeRequest,
 ) -> Result<Response, Problem> {
     let snapshot = api.handle.snapshot();
     if let Some(cluster) = serverless::cluster(&api.handle, &snapshot) {
@@ -231,12 +231,11 @@ fn describe_forward_error(api: &Api, seen: &PolledServerStatus, error: ForwardEr
 pub(crate) fn build_voters_response(
     handle: &Handle,
     snapshot: &Snapshot,
-) -> Result<VotersResponse, Problem> {
+) -> Result<Voters, Problem> {
     let seen = require_server_status(snapshot)?;
-    let voters = list_voters(snapshot, seen);
     let health = handle.operator.repair.get().server_health.clone();
     let data_lost = handle
-        .status(&handle.full_snapshot())
+        .status(&handle.snapshot())
         .problems
         .into_iter()
         .filter(|problem| problem.code == "data_lost")
@@ -254,11 +253,16 @@ pub(crate) fn build_voters_response(
         cluster_version = verdict.cluster_version.map(|version| version.to_string());
     }
 
-    Ok(VotersResponse {
+    Ok(Voters {
         versions,
         cluster_version,
         data_lost,
-        voters,
+        index: index(snapshot),
+        server: seen.server.clone(),
+        answers: seen.answers,
+        leader: bootstrap::to_api_driver(seen).leader,
+        members: list_members(snapshot, seen),
+        waits: list_waits(seen),
         state: Some(health.state),
         troubles: seen.troubles.clone(),
         unknown: health.unknown,
@@ -266,8 +270,8 @@ pub(crate) fn build_voters_response(
     })
 }
 
-/// Lists the members and the waiting servers of the last poll.
-fn list_voters(snapshot: &Snapshot, seen: &PolledServerStatus) -> Voters {
+/// Lists the members of the last poll.
+fn list_members(snapshot: &Snapshot, seen: &PolledServerStatus) -> Vec<Member> {
     // Other agents may have reported a newer voter list than the local server has applied. If so, count its voters too.
     let newer_list = snapshot.founding.cluster.as_ref().filter(|cluster| {
         seen.applied
@@ -283,19 +287,16 @@ fn list_voters(snapshot: &Snapshot, seen: &PolledServerStatus) -> Voters {
         votes: member.votes || member.id.is_some_and(has_vote),
         up: member.up,
     });
+    members.collect()
+}
+
+/// Lists the waiting servers of the last poll.
+fn list_waits(seen: &PolledServerStatus) -> Vec<WaitingServerEntry> {
     let waits = seen.waits.iter().map(|wait| WaitingServerEntry {
         id: wait.id,
         name: wait.name.clone(),
         code: wait.code.to_owned(),
         message: wait.message.clone(),
     });
-
-    Voters {
-        index: index(snapshot),
-        server: seen.server.clone(),
-        answers: seen.answers,
-        leader: bootstrap::to_api_driver(seen).leader,
-        members: members.collect(),
-        waits: waits.collect(),
-    }
+    waits.collect()
 }

@@ -95,7 +95,7 @@ impl LocalServer {
         let link = StatusLink::default();
 
         let driver = if let ServerFlag::Hooks(dir) = server {
-            hooks_driver(dir, own, link.clone(), config.flags.server_timeout())
+            hooks_driver(dir, own, link.clone(), config.server_timeout())
         } else {
             server.driver(own, &config.server_tls, Some(&settings.key))
         };
@@ -166,7 +166,7 @@ impl Reconciler {
         };
         // A poll runs up to two hooks.
         let hooks_timeout = if driver.kind() == Kind::Hooks {
-            2 * config.flags.server_timeout()
+            2 * config.server_timeout()
         } else {
             Duration::ZERO
         };
@@ -674,7 +674,7 @@ impl Reconciler {
         snapshot: &Snapshot,
     ) -> Result<(), Stopped> {
         let kind = self.driver.kind();
-        let has_identity_in_data = kind.facts().data.is_some();
+        let has_identity_in_data = kind.properties().data.is_some();
         let last = snapshot.founding.server.as_ref();
         let last_report = last.map(|last| &last.report);
         let me = response
@@ -747,7 +747,7 @@ impl Reconciler {
 
         // The exception for a second voter does not apply to kinds that support `voters recover`. After that command,
         // such a server lists the voters that were given up until it has restarted.
-        if self.driver.kind().facts().recovery.is_some() {
+        if self.driver.kind().properties().recovery_method.is_some() {
             return None;
         }
 

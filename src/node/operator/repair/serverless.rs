@@ -15,9 +15,7 @@ use chronik_rules::seat_change::{Plan, SeatChange};
 use tokio::time::timeout;
 
 use crate::{
-    api::voters::{
-        self, ChangeRequestBody, VoterChangeResponse, VoterChangeStatus, Voters, VotersResponse,
-    },
+    api::voters::{self, VoterChangeRequest, VoterChangeResponse, VoterChangeStatus, Voters},
     handle::Handle,
     http::response::problem::Problem,
     snapshot::Snapshot,
@@ -35,7 +33,7 @@ pub(super) fn cluster<'a>(handle: &Handle, snapshot: &'a Snapshot) -> Option<&'a
 }
 
 /// Lists the voters in the form of a server's members.
-pub(super) fn list(snapshot: &Snapshot) -> VotersResponse {
+pub(super) fn list(snapshot: &Snapshot) -> Voters {
     let cluster = snapshot.founding.cluster.iter();
     let mut members = Vec::new();
     for voter in cluster.flat_map(|cluster| &cluster.voters) {
@@ -55,15 +53,13 @@ pub(super) fn list(snapshot: &Snapshot) -> VotersResponse {
         });
     }
 
-    VotersResponse {
-        voters: Voters {
-            index: snapshot.quorum.index,
-            server: String::new(),
-            answers: true,
-            leader: None,
-            members,
-            waits: Vec::new(),
-        },
+    Voters {
+        index: snapshot.quorum.index,
+        server: String::new(),
+        answers: true,
+        leader: None,
+        members,
+        waits: Vec::new(),
         state: None,
         troubles: Vec::new(),
         unknown: BTreeMap::new(),
@@ -80,7 +76,7 @@ pub(super) async fn change(
     handle: &Handle,
     (snapshot, cluster): (&Snapshot, &Cluster),
     operation: ChangeOperation,
-    request: &ChangeRequestBody,
+    request: &VoterChangeRequest,
 ) -> Result<VoterChangeResponse, Problem> {
     let node = former_id::resolve_text(&snapshot.membership, &request.node);
     let contact = handle.operator.status.get();
@@ -178,8 +174,7 @@ async fn execute(handle: &Handle, plan: Plan) -> Result<VoterChangeResponse, Pro
         None => is_voter(&snapshot, successor),
     };
     if !has_begun {
-        let text = "the voters have not agreed yet; each must see the same members, and run \
-                    release 0.6.0 or later, or 0.8.0 once a server reports";
+        let text = "the voters have not agreed yet; each must see the same members";
         return Ok(response(VoterChangeStatus::Waits, text.to_owned()));
     }
 

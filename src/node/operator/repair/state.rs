@@ -8,9 +8,9 @@ use std::{
 };
 
 use chronik_core::{
-    admission::RepairCause,
     machine::Machine,
     node::{Endpoints, NodeId},
+    shared_state::RepairCause,
 };
 use chronik_rules::{
     planner::SharedState,

@@ -8,12 +8,11 @@ use std::{
 };
 
 use chronik_core::node::Endpoints;
-use chronik_os::port_check;
 use chronik_rules::{
     launch::Reply,
     survivors::{Listener, PortCheck, Support, client_port_reply, known_servers},
 };
-use chronik_servers::{EndpointRole, Kind, server_addresses};
+use chronik_servers::{EndpointRole, Kind, port_check, server_addresses};
 use futures_util::future::{join, join_all};
 use tokio::time::{sleep, timeout};
 

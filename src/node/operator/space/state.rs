@@ -43,7 +43,7 @@ impl Space {
 
 /// Returns the means to defragment the local server, if `--auto-defrag` applies to it.
 pub(crate) fn auto_defrag(config: &Config) -> Option<Arc<dyn Defrag>> {
-    if !config.flags.auto_defrag {
+    if !config.auto_defrag {
         return None;
     }
     config.server.as_ref()?.defrag(&config.server_tls)

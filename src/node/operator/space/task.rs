@@ -122,7 +122,7 @@ impl DatabaseWatch {
         };
         let inputs = Inputs {
             me: self.handle.snapshot().about.id,
-            is_enabled: self.configuration.now().config.flags.auto_defrag,
+            is_enabled: self.configuration.now().config.auto_defrag,
             has_turn,
             database,
             launcher: launcher.as_ref(),

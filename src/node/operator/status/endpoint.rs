@@ -29,7 +29,7 @@ pub(crate) async fn get(
     let index = api.handle.operator.status.get().index;
     let status = ClusterStatus {
         index,
-        ..api.handle.status(&api.handle.full_snapshot())
+        ..api.handle.status(&api.handle.snapshot())
     };
     Ok(IndexedResponse::with_content_etag(status.index, json(&status)).to_response(&headers))
 }

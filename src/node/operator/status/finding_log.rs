@@ -6,11 +6,12 @@ use std::{
 };
 
 use chronik_core::escape::shown;
-use chronik_os::kubernetes;
 use chronik_rules::{
     planner::Verdict,
     status::{Code, Problem, Status},
 };
+
+use crate::platform;
 
 /// The causes that can become known after the event about their voter. The verdict's findings are logged too.
 const CAUSES: &[Code] = &[
@@ -42,7 +43,7 @@ impl FindingLog {
             }
 
             let code = problem.cause.as_ref().unwrap_or(&problem.code).as_str();
-            let fix = kubernetes::platform().describe(&problem.advice);
+            let fix = platform::current().describe(&problem.advice);
             let node = problem.node.as_deref().map(|node| shown(node).into_owned());
             let key = (shown(code).into_owned(), node);
 

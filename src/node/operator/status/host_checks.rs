@@ -67,10 +67,8 @@ pub(crate) async fn watch(handle: Handle, mut configuration: LiveConfig) {
             state.volumes = volumes;
             state.notes = notes;
             state.is_repair_off =
-                active.config.replace_failed.0.is_none() && !active.config.flags.auto_replace;
-            state
-                .statefulset
-                .clone_from(&active.config.flags.statefulset);
+                active.config.replace_failed.0.is_none() && !active.config.auto_replace;
+            state.statefulset.clone_from(&active.config.statefulset);
         });
 
         tokio::select! {

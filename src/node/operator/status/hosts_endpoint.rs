@@ -24,7 +24,7 @@ use crate::{
         response::{IndexedResponse, json::json, problem::Problem},
         state::Api,
     },
-    snapshot::FullSnapshot,
+    snapshot::Snapshot,
 };
 
 pub(crate) async fn get(
@@ -38,14 +38,14 @@ pub(crate) async fn get(
         return Err(Problem::bad_request(detail.to_owned()));
     }
 
-    let snapshot = api.handle.full_snapshot();
+    let snapshot = api.handle.snapshot();
     let status = api.handle.assess(&snapshot);
 
     let body = json(&to_api_hosts(&status, &snapshot));
     Ok(IndexedResponse::with_content_etag(snapshot.membership.index, body).to_response(&headers))
 }
 
-fn to_api_hosts(status: &Status, snapshot: &FullSnapshot) -> Hosts {
+fn to_api_hosts(status: &Status, snapshot: &Snapshot) -> Hosts {
     let hosts = status.hosts.iter().map(|host| to_api_host(host, snapshot));
     let mut hosts = Vec::from_iter(hosts);
     hosts.sort_by(|one, other| alphanumeric_sort::compare_str(&one.name, &other.name));
@@ -56,7 +56,7 @@ fn to_api_hosts(status: &Status, snapshot: &FullSnapshot) -> Hosts {
     }
 }
 
-fn to_api_host(host: &HostState, snapshot: &FullSnapshot) -> Host {
+fn to_api_host(host: &HostState, snapshot: &Snapshot) -> Host {
     let member = host.id.and_then(|id| snapshot.membership.members.get(&id));
     let version = host.id.and_then(|id| snapshot.versions.get(&id));
 

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use chronik_backup::backup_state::{describe_recovery, timestamp};
 use chronik_core::{membership::ReservedTag, view::View};
-use chronik_os::{clock::now, kubernetes};
+use chronik_os::clock::now;
 use chronik_rules::{
     planner::NextStep,
     status::{
@@ -33,8 +33,9 @@ use crate::{
         },
     },
     operator::{backup::state::BackupLink, repair::state::RepairState, state::OperatorState},
+    platform,
     services::server_list::claimed_leader,
-    snapshot::{FullSnapshot, Snapshot},
+    snapshot::Snapshot,
 };
 
 /// Everything that the agent has published.
@@ -48,18 +49,18 @@ pub(crate) struct Sources<'a> {
 }
 
 /// Returns the response to `GET /v1/status`.
-pub(crate) fn current(state: &OperatorState, snapshot: &FullSnapshot) -> ClusterStatus {
+pub(crate) fn current(state: &OperatorState, snapshot: &Snapshot) -> ClusterStatus {
     let repair = state.repair.get();
     let sources = Sources::new(snapshot, state, &repair);
     sources.describe(&sources.assess())
 }
 
-pub(crate) fn assess(state: &OperatorState, snapshot: &FullSnapshot) -> Status {
+pub(crate) fn assess(state: &OperatorState, snapshot: &Snapshot) -> Status {
     Sources::new(snapshot, state, &state.repair.get()).assess()
 }
 
 impl<'a> Sources<'a> {
-    fn new(snapshot: &'a FullSnapshot, state: &'a OperatorState, repair: &'a RepairState) -> Self {
+    fn new(snapshot: &'a Snapshot, state: &'a OperatorState, repair: &'a RepairState) -> Self {
         Self {
             snapshot,
             view: &snapshot.view,
@@ -118,7 +119,7 @@ impl Sources<'_> {
                 renewal_refusal: inputs.renewal_refusal,
             },
             settings: Settings {
-                platform: kubernetes::platform(),
+                platform: platform::current(),
                 has_providers: !snapshot.discovery.providers.is_empty(),
                 repairs: !inputs.is_repair_off,
                 statefulset: inputs.statefulset.clone().zip(state.cloud.get().replicas),
@@ -284,7 +285,7 @@ impl Sources<'_> {
             degrades: problem.degrades,
             node: problem.node.clone(),
             message: problem.message.clone(),
-            fix: kubernetes::platform().describe(&problem.advice),
+            fix: platform::current().describe(&problem.advice),
             next_action: problem.next.clone().and_then(|next| self.next_action(next)),
         });
 
@@ -423,7 +424,7 @@ fn local_server(seen: &PolledServerStatus, repair: &RepairState) -> LocalServer 
         .parse::<ServerFlag>()
         .ok()
         .map(|server| server.kind());
-    let facts = kind.map(Kind::facts);
+    let facts = kind.map(Kind::properties);
 
     let leader = seen.leader.as_ref();
     let members = seen.members.iter().map(|listed| {
@@ -454,7 +455,7 @@ fn local_server(seen: &PolledServerStatus, repair: &RepairState) -> LocalServer 
     LocalServer {
         recovery: kind.map(Kind::recovery_support).unwrap_or_default(),
         recovers_on_start: facts
-            .is_some_and(|facts| matches!(facts.recovery, Some(Recovery::Start))),
+            .is_some_and(|facts| matches!(facts.recovery_method, Some(Recovery::Start))),
         has_readable_data: facts.is_some_and(|facts| facts.data.is_some()),
         peer_endpoints: facts
             .and_then(|facts| facts.endpoints.first())

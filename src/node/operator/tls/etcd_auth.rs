@@ -6,7 +6,7 @@ use crate::{config::Config, handle::Handle, snapshot::Snapshot};
 
 /// Enables authentication in each new cluster, because a restored snapshot may have it turned off.
 pub(crate) async fn watch(handle: &Handle, config: &Config) {
-    if !config.flags.etcd_enable_auth {
+    if !config.etcd_enable_auth {
         return;
     }
     let Some(ServerFlag::Etcd(url)) = &config.server else {

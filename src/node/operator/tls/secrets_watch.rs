@@ -23,8 +23,8 @@ const DERIVED_KEY_LEN: usize = 64;
 pub(crate) fn publish_unread(handle: &Handle, config: &Config) {
     let mut ids = Fingerprints::default();
     let files = [
-        (Secret::Ca, &config.flags.tls.ca_file),
-        (Secret::Backup, &config.flags.backup.key_file),
+        (Secret::Ca, &config.tls.ca_file),
+        (Secret::Backup, &config.backup.key_file),
     ];
     for (secret, file) in files {
         if file.is_some() && config.server.is_some() {
@@ -50,7 +50,7 @@ pub(crate) async fn watch(handle: Handle, config: Arc<Config>) {
     };
     let files = [
         config.encrypt_key_file.clone(),
-        config.flags.backup.key_file.clone(),
+        config.backup.key_file.clone(),
         admin_file,
     ];
     if files.iter().all(Option::is_none) {
@@ -67,7 +67,7 @@ pub(crate) async fn watch(handle: Handle, config: Arc<Config>) {
 /// rotation. `files` are those of the gossip keys, the backup keys and the admin key. One that cannot be read counts as
 /// empty.
 async fn read_and_publish(handle: &Handle, config: &Config, files: [Option<PathBuf>; 3]) {
-    let backup_ids = config.flags.backup.keys().ids().await;
+    let backup_ids = config.backup.keys().ids().await;
     let read_all = move || files.map(|path| read_private(&path?).ok());
     let texts = spawn_blocking(read_all).await.unwrap_or_default();
     let [gossip, backup, admin] = texts

@@ -49,7 +49,7 @@ struct CertificateWatch {
 /// Renews the agent's certificate and publishes the state of this host's certificates, at intervals. Returns at once if
 /// there is no certificate to watch.
 pub(crate) async fn watch(handle: Handle, config: Arc<Config>) {
-    let settings = config.flags.tls.clone();
+    let settings = config.tls.clone();
     let Some(server) = config.server.clone() else {
         return;
     };
@@ -381,7 +381,7 @@ impl CertificateWatch {
             // A certificate that the agent or `exec` renews gets its warning once half of `lifetime` is left.
             let is_renewed_automatically = self.own.is_some() && role != "ca";
             let lifetime = if is_renewed_automatically {
-                Some(self.config.flags.tls.lifetime.0.as_secs())
+                Some(self.config.tls.lifetime.0.as_secs())
             } else {
                 None
             };

@@ -47,7 +47,7 @@ pub(crate) async fn lock(
     };
 
     // The grant is reported only after `--drain-time`, in which clients leave the server.
-    let deadline = now() + GRANT_TIMEOUT + api.shared.configuration.now().config.flags.drain_time();
+    let deadline = now() + GRANT_TIMEOUT + api.shared.configuration.now().config.drain_time();
     loop {
         let status = endpoint::request(&api, request.clone())
             .map_err(|problem| problem.for_fleet_lock("turn_refused"))?;

@@ -18,7 +18,7 @@ pub(crate) fn restore(handle: &Handle, config: &Config) {
         .operator
         .turns
         .turn
-        .update(|current| *current = turn.with_drain_time(config.flags.drain_time()));
+        .update(|current| *current = turn.with_drain_time(config.drain_time()));
 }
 
 /// Saves the turn whenever it changes. A failure does not hold up the turn, because a reboot may be the cure.

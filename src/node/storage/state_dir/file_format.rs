@@ -11,10 +11,7 @@ pub(super) const RECORD_1: &str = "chronik-agent record 1 sha256 ";
 const LEGACY_FORMATS: [&str; 2] = [RECORD_1, "chronik-agent record 2 sha256 "];
 
 pub(super) fn checksum(json: &[u8]) -> String {
-    Sha256::digest(json)
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect()
+    data_encoding::HEXLOWER.encode(&Sha256::digest(json))
 }
 
 pub(super) fn encode_record<T: Serialize>(record: &T) -> Vec<u8> {

@@ -15,16 +15,15 @@ use chronik_node::api::{
 use chronik_servers::launch::data_dir::unix_ms;
 use clap::{Args, Subcommand};
 use hyper::Method;
-use serde::Deserialize;
 use serde_json::json;
 
 use self::{
-    source::{AgentSettings, Failure, KeyFlag, SourceFlag, describe, size},
+    source::{AgentSettings, KeyFlag, SourceFlag, describe, size},
     verify::VerifyArgs,
 };
 use crate::cli::{
     api_flags::ApiFlags,
-    client::{Client, ClientError, with_query},
+    client::{Client, with_query},
     confirm::ask_confirmation,
     error::CliError,
     output::{
@@ -116,30 +115,13 @@ struct RecoveryFlags {
     timeout: Duration,
 }
 
+/// Runs one subcommand. Only `verify` handles `interrupt`, because it has a temporary directory to delete.
 pub(crate) async fn run(
     args: &BackupArgs,
     output: &mut Output<'_>,
     interrupt: impl Future<Output = ()>,
 ) -> Result<Outcome, CliError> {
-    match run_subcommand(&args.act, output, interrupt).await {
-        Ok(outcome) => Ok(outcome),
-        Err(Failure::Client(error)) => Err(error.explain_missing_route("upgrade it").into()),
-        Err(Failure::Token(error)) => Err(error.into()),
-        Err(Failure::Output(error)) => Err(error.into()),
-        Err(Failure::Source(message)) => {
-            writeln!(output.err, "chronik-agent: {}", shown(&message)).ok();
-            Ok(Outcome::Failed)
-        }
-    }
-}
-
-/// Runs one subcommand. Only `verify` handles `interrupt`, because it has a temporary directory to delete.
-async fn run_subcommand(
-    act: &BackupSubcommand,
-    output: &mut Output<'_>,
-    interrupt: impl Future<Output = ()>,
-) -> Result<Outcome, Failure> {
-    match act {
+    match &args.act {
         BackupSubcommand::Now(at) => {
             let backup: BackupEntry = at.client()?.post_slow(BACKUPS, &json!({})).await?;
             writeln!(
@@ -177,7 +159,7 @@ async fn list(
     from: &SourceFlag,
     format: Format,
     output: &mut Output<'_>,
-) -> Result<Outcome, Failure> {
+) -> Result<Outcome, CliError> {
     let (json, BackupList { backups }) = fetch_list(client, from).await?;
 
     if matches!(format, Format::Json) {
@@ -200,7 +182,7 @@ async fn list(
 }
 
 /// Lists the backups in `--from`, or else in the agent's store. Returns the list both as JSON and parsed.
-async fn fetch_list(client: &Client, from: &SourceFlag) -> Result<(Bytes, BackupList), Failure> {
+async fn fetch_list(client: &Client, from: &SourceFlag) -> Result<(Bytes, BackupList), CliError> {
     let Some(source) = from.parse()? else {
         let response = client
             .request_slow(Method::GET, BACKUPS, Bytes::new())
@@ -267,7 +249,7 @@ fn row(backup: &BackupEntry) -> Vec<String> {
 }
 
 /// Runs `backup restore`, from the source in `--from` or else from the cluster's own copies and backups.
-async fn restore(args: &RestoreArgs, output: &mut Output<'_>) -> Result<Outcome, Failure> {
+async fn restore(args: &RestoreArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let mut request = RestoreRequest {
         skip_backup: args.skip_backup,
         ..RestoreRequest::default()
@@ -292,7 +274,7 @@ async fn recover(
     request: RestoreRequest,
     source: Option<OpenedSource>,
     output: &mut Output<'_>,
-) -> Result<Outcome, Failure> {
+) -> Result<Outcome, CliError> {
     let client = flags.at.client()?;
     let mut request = RestoreRequest {
         replace: flags.replace,
@@ -302,15 +284,9 @@ async fn recover(
         ..request
     };
 
-    let (mut plan, stages_before_stopping) = fetch_plan(&client, &request).await?;
+    let mut plan: RecoveryPlan = client.post_slow(RECOVERY, &request).await?;
     if let Some(source) = &source {
         plan.summary = format!("{}, which replaces all of its data", describe(source));
-    }
-    // An older agent takes no backup of the data that the restore replaces, so nothing could undo it.
-    if !stages_before_stopping && request.backup.is_some() {
-        plan.warnings.push(
-            "this agent is too old to back up the present data: use `backup now` first".to_owned(),
-        );
     }
     if !confirm(&plan, flags, output)? {
         return Ok(Outcome::Failed);
@@ -321,7 +297,7 @@ async fn recover(
     }
     // The agent answers the next request only after it has staged the backup, that is, restored it beside the existing
     // data.
-    if stages_before_stopping && request.backup.is_some() {
+    if request.backup.is_some() {
         let backup = if request.skip_backup {
             ""
         } else {
@@ -348,48 +324,13 @@ async fn recover(
     wait(&client, &begun, request.backup.as_ref(), &mut waiting).await
 }
 
-/// Asks the agent for the plan of a recovery, which changes nothing. The second result is true if the agent stages the
-/// copy before it stops any server, and false for an older agent, which stops the servers first.
-async fn fetch_plan(
-    client: &Client,
-    request: &RestoreRequest,
-) -> Result<(RecoveryPlan, bool), Failure> {
-    // An agent that does not know one of these rejects the request as malformed.
-    let newer_options = [
-        (request.reinstate, "`backup reinstate`"),
-        (request.import, "--from"),
-        (request.replace.is_some(), "--replace"),
-        (request.skip_backup, "--skip-backup"),
-    ];
-
-    let mut response = client
-        .post_slow::<serde_json::Value>(RECOVERY, request)
-        .await;
-    if let Err(ClientError::Refused {
-        status: 400,
-        detail,
-        ..
-    }) = &mut response
-        && let Some((_, option)) = newer_options.iter().find(|(is_used, _)| *is_used)
-    {
-        *detail = format!("the agent is too old for {option}: upgrade it");
-    }
-
-    let json = response?;
-    let plan = RecoveryPlan::deserialize(&json)
-        .map_err(|error| client.invalid_response(RECOVERY, error.to_string()))?;
-    // Only an agent that stages the copy first has the field `undo_backup` in its plan, even if it is null.
-    let stages_before_stopping = json.get("undo_backup").is_some();
-    Ok((plan, stages_before_stopping))
-}
-
 /// Copies a snapshot into the cluster's own store, and returns its id there.
 async fn import(
     client: &Client,
     source: OpenedSource,
     replace: Option<ClusterId>,
     output: &mut Output<'_>,
-) -> Result<String, Failure> {
+) -> Result<String, CliError> {
     writeln!(
         output.err,
         "uploading {} to this cluster's store",
@@ -453,7 +394,7 @@ async fn wait(
     begun: &RecoveryPlan,
     named: Option<&String>,
     waiting: &mut WaitProgress<'_, '_>,
-) -> Result<Outcome, Failure> {
+) -> Result<Outcome, CliError> {
     while !waiting.is_expired() {
         let status: ClusterStatus = waiting
             .retry(async || client.get_json("/v1/status").await)

@@ -15,8 +15,8 @@ use chronik_core::{
 };
 use chronik_node::api::{
     bootstrap::{
-        BootstrapResponse, EstablishedRequest, ResetRequest, ResetResponse, ResetScope,
-        ResolveRequest, Voter, VoterRequest, VouchRequest,
+        BootstrapResponse, EstablishedRequest, ResetRequest, ResetResponse, ResolveRequest, Voter,
+        VoterRequest, VouchRequest,
     },
     former_id,
     status::ClusterStatus,
@@ -38,7 +38,7 @@ use crate::cli::{
 /// The flags of `bootstrap`.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
-pub struct BootstrapArgs {
+pub(crate) struct BootstrapArgs {
     /// The subcommand to run instead of showing the decision
     #[command(subcommand)]
     act: Option<BootstrapSubcommand>,
@@ -304,7 +304,7 @@ fn voter_label(voter: &Voter) -> String {
 }
 
 /// Returns false if the agent's status shows other voters than the `requested` ones. Returns true if none were
-/// requested, or if the agent cannot be queried: an earlier release has no status. A voter that is requested by ordinal
+/// requested, or if the agent cannot be queried. A voter that is requested by ordinal
 /// or endpoint is only counted, not compared.
 async fn are_voters_in_effect(client: &Client, requested: &[VoterRequest]) -> bool {
     if requested.is_empty() {
@@ -362,18 +362,13 @@ async fn reset(args: ResetArgs, output: &mut Output<'_>) -> Result<Outcome, CliE
         return Ok(Outcome::Failed);
     }
 
-    let ResetResponse { forgotten, answer } = client.post("/v1/bootstrap/reset", &request).await?;
-    // The agent returns a new id only if it has reset itself. The last two cases are for an agent of the first release,
-    // which returns no id, and reports whether it has forgotten only a rival cluster or all of its state.
-    if let Some(id) = answer.new_id {
+    let response: ResetResponse = client.post("/v1/bootstrap/reset", &request).await?;
+    // The agent returns a new id only if it has reset itself.
+    if let Some(id) = response.new_id {
         writeln!(output.out, "the agent was reset; its new node id is {id}")?;
     } else if let Some(id) = args.cluster {
         let scope = describe_directive_scope(&client).await?;
         writeln!(output.out, "cluster {id} is abandoned{scope}")?;
-    } else if forgotten == Some(ResetScope::Rival) {
-        writeln!(output.out, "the other cluster is forgotten")?;
-    } else {
-        writeln!(output.out, "the agent starts over as a new node")?;
     }
     Ok(Outcome::Done)
 }

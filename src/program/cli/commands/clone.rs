@@ -106,8 +106,7 @@ pub(crate) async fn run(args: &CloneArgs, output: &mut Output<'_>) -> Result<Out
         action,
         i_will_lose_data,
     };
-    let response = client.post("/v1/clone", &request).await;
-    let _: Value = response.map_err(|error| error.explain_missing_route("upgrade it"))?;
+    let _: Value = client.post("/v1/clone", &request).await?;
 
     let progress =
         "the change is in progress; the output of `chronik-agent exec` shows any obstacle";

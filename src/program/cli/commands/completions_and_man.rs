@@ -17,7 +17,7 @@ use crate::cli::{
 
 /// The flags of `completions`.
 #[derive(Debug, Args)]
-pub struct CompletionsArgs {
+pub(crate) struct CompletionsArgs {
     /// Shell to generate completions for
     shell: clap_complete::Shell,
 }
@@ -44,7 +44,7 @@ pub(crate) fn completions(
 
 /// The flags of `man`.
 #[derive(Debug, Args)]
-pub struct ManArgs {
+pub(crate) struct ManArgs {
     /// Subcommand whose page to print [default: the main page]
     command: Option<String>,
 }

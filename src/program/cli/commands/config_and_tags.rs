@@ -15,7 +15,7 @@ use crate::cli::{
 
 /// The flags of `config`.
 #[derive(Debug, Args)]
-pub struct ConfigArgs {
+pub(crate) struct ConfigArgs {
     #[command(subcommand)]
     act: ConfigSubcommand,
 }
@@ -51,7 +51,7 @@ enum ConfigSubcommand {
 
 /// The flags of `tags`.
 #[derive(Debug, Args)]
-pub struct TagsArgs {
+pub(crate) struct TagsArgs {
     #[command(subcommand)]
     act: TagsSubcommand,
 }

@@ -37,7 +37,7 @@ const BUNDLE_PATHS: [&str; 13] = [
 
 /// The flags of `debug`.
 #[derive(Debug, Args)]
-pub struct DebugArgs {
+pub(crate) struct DebugArgs {
     #[command(subcommand)]
     act: DebugSubcommand,
 }

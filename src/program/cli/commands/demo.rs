@@ -26,7 +26,7 @@ use crate::cli::{
     output::{Outcome, Output},
 };
 
-pub use crate::cli::error::DemoError;
+pub(crate) use crate::cli::error::DemoError;
 
 /// The interval between polls of the agents, short enough to show the brief suspect state.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
@@ -37,7 +37,7 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The flags of `demo`.
 #[derive(Debug, Args)]
-pub struct DemoArgs {
+pub(crate) struct DemoArgs {
     /// Number of agents to run
     #[arg(long, default_value = "3", value_parser = clap::value_parser!(u16).range(1..=99))]
     nodes: u16,

@@ -45,7 +45,7 @@ Each error starts with its source: a name server, a file, a variable, STS, a pro
 /// The flags of `discover`.
 #[derive(Debug, Args)]
 #[command(after_help = SPEC_HELP)]
-pub struct DiscoverArgs {
+pub(crate) struct DiscoverArgs {
     /// Provider spec (`provider=NAME key=value…`) or list of addresses, as for --retry-join
     spec: String,
     /// Output format [default: a table on a terminal, otherwise one address per line with no header]

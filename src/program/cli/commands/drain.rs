@@ -49,7 +49,7 @@ pub(crate) async fn run(args: &DrainArgs, output: &mut Output<'_>) -> Result<Out
     let response: DrainResponse = match result {
         Ok(response) => response,
         Err(error) if error.is_transient() => return Ok(waiting.report_timeout()?),
-        Err(error) => return Err(error.explain_missing_route("upgrade it").into()),
+        Err(error) => return Err(error.into()),
     };
 
     for warning in &response.warnings {

@@ -5,7 +5,6 @@ use clap::Args;
 
 use crate::cli::{
     api_flags::ApiFlags,
-    client::ClientError,
     error::CliError,
     output::{Outcome, Output},
 };
@@ -31,24 +30,10 @@ pub(crate) async fn run(args: EventArgs, output: &mut Output<'_>) -> Result<Outc
         payload: args.payload.unwrap_or_default(),
     };
 
-    let response = client.post("/v1/events", &request).await;
-    let SentEvent { event, warning } = response.map_err(explain_old_agent)?;
+    let SentEvent { event, warning } = client.post("/v1/events", &request).await?;
     writeln!(output.out, "sent the event {}", event.name)?;
     if let Some(warning) = warning {
         writeln!(output.err, "warning: {warning}")?;
     }
     Ok(Outcome::Done)
-}
-
-/// Earlier releases have this path only for `GET`.
-fn explain_old_agent(mut error: ClientError) -> ClientError {
-    if let ClientError::Refused {
-        status: 405,
-        detail,
-        ..
-    } = &mut error
-    {
-        "the agent is too old for this command: upgrade it".clone_into(detail);
-    }
-    error
 }

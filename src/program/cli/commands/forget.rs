@@ -15,7 +15,7 @@ use crate::cli::{
 
 /// The flags of `forget`.
 #[derive(Debug, Args)]
-pub struct ForgetArgs {
+pub(crate) struct ForgetArgs {
     #[command(flatten)]
     at: ApiFlags,
     /// Id or name of the member; if several share the name, all failed or left ones are removed

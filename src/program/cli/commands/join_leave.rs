@@ -13,7 +13,6 @@ use chronik_node::{
 };
 use chronik_servers::ServerFlag;
 use clap::{ArgGroup, Args};
-use serde::Deserialize;
 
 use super::members::enum_parser;
 use crate::cli::{
@@ -28,7 +27,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The flags of `join`.
 #[derive(Debug, Args)]
-pub struct JoinArgs {
+pub(crate) struct JoinArgs {
     #[command(flatten)]
     at: ApiFlags,
     /// Gossip addresses or host names of other agents, each with an optional :PORT
@@ -80,7 +79,7 @@ async fn resolve(text: &str) -> io::Result<Vec<String>> {
 /// The flags of `leave`.
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("removal").args(["for_good", "if_scaled_down"])))]
-pub struct LeaveArgs {
+pub(crate) struct LeaveArgs {
     #[command(flatten)]
     at: ApiFlags,
     /// Remove the local server from the server cluster before stopping
@@ -209,7 +208,7 @@ pub(crate) async fn leave(
 #[derive(Default)]
 struct OwnVote {
     is_kept_by_agents: bool,
-    /// False for an agent of release 0.7.0, which cannot announce that it will not return.
+    /// True if the other voters can replace this one, once it announces that it will not return.
     can_retire: bool,
     /// True with `--replace-voters`.
     is_handed_over: bool,
@@ -219,27 +218,17 @@ struct OwnVote {
 
 impl OwnVote {
     async fn read(client: &Client) -> Result<Self, CliError> {
-        #[derive(Deserialize)]
-        struct Response {
-            #[serde(flatten)]
-            quorum: api::Quorum,
-            voter_source: Option<VoterSource>,
-        }
-
-        let Response {
-            quorum,
-            voter_source,
-        } = client.get_json("/v1/quorum").await?;
-        let info: serde_json::Value = client.get_json("/v1/info").await?;
+        let quorum: api::Quorum = client.get_json("/v1/quorum").await?;
+        let info: api::Info = client.get_json("/v1/info").await?;
         let decision = client.peek_bootstrap().await?;
 
         // Nobody could replace the only voter.
-        let can_retire = voter_source == Some(VoterSource::Agents) && quorum.voters > 1;
+        let can_retire = quorum.voter_source == VoterSource::Agents && quorum.voters > 1;
         let is_voter = decision.me.is_some_and(|me| me.voter);
         Ok(Self {
             is_kept_by_agents: can_retire || decision.serverless,
             can_retire,
-            is_handed_over: info["config"]["replace_voters"] == true,
+            is_handed_over: info.config.replace_voters,
             is_needed: is_voter && quorum.voters_alive == quorum.required,
         })
     }
@@ -259,7 +248,7 @@ async fn wait_for_stop(client: &Client) -> Result<(), ClientError> {
 
 /// The flags of `health`.
 #[derive(Debug, Args)]
-pub struct HealthArgs {
+pub(crate) struct HealthArgs {
     #[command(flatten)]
     at: ApiFlags,
     /// Also check the local server. Use this for readiness or to pace a rolling change, not as a liveness probe
@@ -278,7 +267,7 @@ pub(crate) async fn health(args: HealthArgs, output: &mut Output<'_>) -> Result<
         return Ok(Outcome::Done);
     };
 
-    match fetch_evidence(&client, what).await?.check(what) {
+    match fetch_evidence(&client).await?.check(what) {
         Ok(passed) => {
             writeln!(output.out, "{passed}")?;
             Ok(Outcome::Done)
@@ -290,8 +279,8 @@ pub(crate) async fn health(args: HealthArgs, output: &mut Output<'_>) -> Result<
     }
 }
 
-/// Collects from the agent what the health conditions are judged on. `caught-up` fails without `/v1/status`.
-async fn fetch_evidence(client: &Client, what: HealthCheck) -> Result<HealthEvidence, ClientError> {
+/// Collects from the agent what the health conditions are judged on.
+async fn fetch_evidence(client: &Client) -> Result<HealthEvidence, ClientError> {
     // A peek does not make the agent record that the server has been given its bootstrap decision.
     let known = client.peek_bootstrap().await?;
     let info: api::Info = client.get_json("/v1/info").await?;
@@ -304,11 +293,7 @@ async fn fetch_evidence(client: &Client, what: HealthCheck) -> Result<HealthEvid
     } else {
         None
     };
-    let status = match client.get_json("/v1/status").await {
-        // Older agents do not have this route.
-        Err(ClientError::Refused { status: 404, .. }) if what != HealthCheck::CaughtUp => None,
-        status => Some(status?),
-    };
+    let status = client.get_json("/v1/status").await?;
 
     let reason_codes = known.reasons.iter().map(|reason| reason.code.as_str());
     Ok(HealthEvidence {

@@ -20,13 +20,11 @@ use crate::cli::{
     output::{Outcome, Output, table},
 };
 
-pub use crate::compat::cli_commands_keys::*;
-
-pub use crate::cli::error::KeyInstallInputError;
+pub(crate) use crate::cli::error::KeyInstallInputError;
 
 /// The flags of `keys`.
 #[derive(Debug, Args)]
-pub struct KeysArgs {
+pub(crate) struct KeysArgs {
     #[command(subcommand)]
     what: KeysSubcommand,
 }

@@ -100,8 +100,7 @@ pub(crate) async fn run(
         Some(MaintenanceSubcommand::Off { at }) => at.client()?.delete(PATH).await,
     };
 
-    let status: MaintenanceStatus =
-        response.map_err(|error| error.explain_missing_route("upgrade it"))?;
+    let status: MaintenanceStatus = response?;
     match args.format {
         Format::Json => writeln!(output.out, "{}", serde_json::json!(status))?,
         Format::Table => print(&status, output)?,

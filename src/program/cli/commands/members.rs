@@ -13,7 +13,7 @@ use chronik_core::{
     view::check_results::CheckState,
 };
 use chronik_node::api::{
-    self, VersionedMember,
+    self, Member,
     bootstrap::ServerState,
     hosts::{HostHealth, Hosts},
 };
@@ -31,7 +31,7 @@ use crate::cli::{
 
 /// The flags of `members`.
 #[derive(Debug, Args)]
-pub struct MembersArgs {
+pub(crate) struct MembersArgs {
     #[command(flatten)]
     view: WatchFlags,
     /// Output format [default: a table on a terminal, otherwise one member per line with no header]
@@ -97,7 +97,7 @@ pub(crate) async fn run(args: MembersArgs, output: &mut Output<'_>) -> Result<Ou
         Format::Table
     };
     let show = async |client: &Client, response: &RawApiResponse, output: &mut Output<'_>| {
-        let response: api::VersionedMembers = client.parse(&path, response)?;
+        let response: api::Members = client.parse(&path, response)?;
         if !response.complete {
             writeln!(
                 output.err,
@@ -120,7 +120,7 @@ pub(crate) async fn run(args: MembersArgs, output: &mut Output<'_>) -> Result<Ou
 
 /// Prints the members in `format`. The default is a table on a terminal, and tab-separated lines otherwise.
 fn print_members(
-    mut members: Vec<VersionedMember>,
+    mut members: Vec<Member>,
     hosts: Option<&Hosts>,
     format: Option<MembersFormat>,
     template: &str,
@@ -131,7 +131,7 @@ fn print_members(
     let hides_internal_tags =
         matches!(format, None | Some(MembersFormat::Table)) || is_wide_on_terminal;
     if hides_internal_tags {
-        for VersionedMember { member, .. } in &mut members {
+        for member in &mut members {
             member.tags.retain(|key, _| !ReservedTag::is_internal(key));
         }
     }
@@ -165,7 +165,7 @@ fn print_members(
 
 /// Prints a summary and the member table, with the columns that fit the terminal.
 fn print_fitted_table(
-    members: &[VersionedMember],
+    members: &[Member],
     hosts: Option<&Hosts>,
     output: &mut Output<'_>,
 ) -> io::Result<()> {
@@ -179,7 +179,7 @@ fn print_fitted_table(
         .filter(|host| host.health == HostHealth::Left)
         .map(|host| host.id)
         .collect();
-    let mut plain = Vec::from_iter(members.iter().map(|versioned| versioned.member.clone()));
+    let mut plain = members.to_vec();
     for member in &mut plain {
         if departed.contains(&Some(member.id)) {
             member.status = MemberStatus::Left;
@@ -237,11 +237,7 @@ const OPTIONAL_COLUMNS: [&str; 4] = ["RTT", "FOR", "VERSION", "ROLE"];
 
 /// Returns the heading and one row per member, with all columns. `*` marks this agent, and `FOR` is the time for which
 /// the member has had its status. On a terminal, that includes the remarks, whose time may be unknown.
-fn wide_rows(
-    members: &[VersionedMember],
-    hosts: Option<&Hosts>,
-    is_terminal: bool,
-) -> Vec<Vec<String>> {
+fn wide_rows(members: &[Member], hosts: Option<&Hosts>, is_terminal: bool) -> Vec<Vec<String>> {
     let described = hosts.iter().flat_map(|hosts| &hosts.hosts);
     let described: BTreeMap<_, _> = described.map(|host| (host.id, host)).collect();
 
@@ -261,9 +257,8 @@ fn wide_rows(
     .map(str::to_owned);
 
     let mut rows = vec![heading.to_vec()];
-    for versioned in members {
-        let [name, addr, _, _, _, endpoints, tags, id, version, _] = row(versioned, is_terminal);
-        let member = &versioned.member;
+    for member in members {
+        let [name, addr, _, _, _, endpoints, tags, id, version, _] = row(member, is_terminal);
         // The description comes from a second request, and the member may have changed in between.
         let host = described
             .get(&Some(member.id))
@@ -271,7 +266,7 @@ fn wide_rows(
         let (summary, since, role) = match host {
             Some(host) => (host.summary(), host.since, host.role.word().to_owned()),
             None => (
-                announced_summary(versioned),
+                announced_summary(member),
                 Some(member.since),
                 member.role.to_string(),
             ),
@@ -297,9 +292,9 @@ fn wide_rows(
     rows
 }
 
-/// Returns the status of a member with its fields in `/v1/members`, for a pipe and for an agent without `/v1/hosts`.
-fn announced_summary(versioned: &VersionedMember) -> String {
-    let member = &versioned.member;
+/// Returns the status of a member with its fields in `/v1/members`, for a pipe and if `/v1/hosts` fails.
+fn announced_summary(member: &Member) -> String {
+    let member = &member;
     let mut words = vec![member.status.to_string()];
     if member.degraded {
         words.push(Remark::Flapping.to_string());
@@ -308,11 +303,11 @@ fn announced_summary(versioned: &VersionedMember) -> String {
         return words.join(", ");
     }
 
-    if versioned.draining {
+    if member.draining {
         words.push(Remark::Draining.to_string());
     } else {
-        for endpoint in failing_endpoints(versioned) {
-            words.push(match versioned.check_failures.get(endpoint) {
+        for endpoint in failing_endpoints(member) {
+            words.push(match member.check_failures.get(endpoint) {
                 Some(failure) => format!("{endpoint} failing ({failure})"),
                 None => format!("{endpoint} failing"),
             });
@@ -331,21 +326,21 @@ fn announced_summary(versioned: &VersionedMember) -> String {
 }
 
 /// Says why clients are not sent to a live member. The service of a draining one is expected to stop.
-fn service_remarks(versioned: &VersionedMember) -> Vec<String> {
-    if !versioned.member.status.is_active() {
+fn service_remarks(member: &Member) -> Vec<String> {
+    if !member.status.is_active() {
         return Vec::new();
     }
-    if versioned.draining {
+    if member.draining {
         return vec![Remark::Draining.to_string()];
     }
 
-    failing_endpoints(versioned)
+    failing_endpoints(member)
         .map(|endpoint| Remark::CheckFails(endpoint.clone(), None).to_string())
         .collect()
 }
 
-fn failing_endpoints(versioned: &VersionedMember) -> impl Iterator<Item = &EndpointName> {
-    versioned
+fn failing_endpoints(member: &Member) -> impl Iterator<Item = &EndpointName> {
+    member
         .checks
         .iter()
         .filter(|(_, state)| **state == CheckState::Failing)
@@ -353,11 +348,7 @@ fn failing_endpoints(versioned: &VersionedMember) -> impl Iterator<Item = &Endpo
 }
 
 /// Returns the columns of the tab-separated output. Scripts depend on the order, so add new columns last.
-fn row(versioned: &VersionedMember, is_terminal: bool) -> [String; 10] {
-    let VersionedMember {
-        member, version, ..
-    } = versioned;
-
+fn row(member: &Member, is_terminal: bool) -> [String; 10] {
     [
         member.name.to_string(),
         member.addr.to_string(),
@@ -367,7 +358,7 @@ fn row(versioned: &VersionedMember, is_terminal: bool) -> [String; 10] {
         table::join_pairs(&member.endpoints, is_terminal),
         table::join_pairs(&member.tags, is_terminal),
         member.id.to_string(),
-        version.clone().unwrap_or_else(|| "-".to_owned()),
-        table::join(service_remarks(versioned).into_iter(), is_terminal),
+        member.version.clone().unwrap_or_else(|| "-".to_owned()),
+        table::join(service_remarks(member).into_iter(), is_terminal),
     ]
 }

@@ -20,7 +20,7 @@ const PATH: &str = "/v1/notices";
 
 /// The flags of `monitor`.
 #[derive(Debug, Args)]
-pub struct MonitorArgs {
+pub(crate) struct MonitorArgs {
     #[command(flatten)]
     at: ApiFlags,
     /// First show past events from this period, such as 10m, if the agent still has them [default: new events only]
@@ -41,7 +41,7 @@ pub(crate) async fn run(args: &MonitorArgs, output: &mut Output<'_>) -> Result<O
 
     loop {
         let Events { index, notices } = client.parse(PATH, &response)?;
-        // Up to release 0.5.0, a restarted agent numbers its events from 1 again.
+        // The numbers start lower if the agent was replaced by one whose clock is behind.
         if index < last_seen {
             last_seen = 0;
         }

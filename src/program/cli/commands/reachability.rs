@@ -18,7 +18,7 @@ const MAX_MATRIX_AGENTS: usize = 8;
 
 /// The flags of `reachability`.
 #[derive(Debug, Args)]
-pub struct ReachabilityArgs {
+pub(crate) struct ReachabilityArgs {
     #[command(flatten)]
     at: ApiFlags,
     /// Output format

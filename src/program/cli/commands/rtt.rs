@@ -14,7 +14,7 @@ use crate::cli::{
 
 /// The flags of `rtt`.
 #[derive(Debug, Args)]
-pub struct RttArgs {
+pub(crate) struct RttArgs {
     #[command(flatten)]
     at: ApiFlags,
     /// Name or id of the first member

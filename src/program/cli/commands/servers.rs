@@ -74,10 +74,7 @@ pub(crate) async fn run(args: &ServersArgs, output: &mut Output<'_>) -> Result<O
         })
     };
 
-    match args.view.run(&path, format, output, show).await {
-        Err(CliError::Client(error)) => Err(error.explain_missing_route("upgrade it").into()),
-        result => result,
-    }
+    args.view.run(&path, format, output, show).await
 }
 
 /// Prints the servers in the chosen format. The default is a table on a terminal, and tab-separated lines otherwise.

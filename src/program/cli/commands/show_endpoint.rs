@@ -17,7 +17,7 @@ use crate::cli::{
 
 /// The flags of the commands that show an endpoint.
 #[derive(Debug, Args)]
-pub struct ShowArgs {
+pub(crate) struct ShowArgs {
     #[command(flatten)]
     view: WatchFlags,
     /// Output format
@@ -75,8 +75,7 @@ pub(crate) async fn quorum(args: &ShowArgs, output: &mut Output<'_>) -> Result<O
         writeln!(output.out, "{}\n", summary::quorum(&quorum))?;
         if output.terminal {
             let hosts = client.hosts_for(output.terminal).await;
-            let details = client.parse(path, response)?;
-            quorum_tables::print(&quorum, &details, hosts.as_ref(), output)?;
+            quorum_tables::print(&quorum, hosts.as_ref(), output)?;
         } else {
             table::show_fields(output, &client.parse(path, response)?)?;
         }

@@ -169,16 +169,12 @@ async fn query(args: &StatusArgs, output: &mut Output<'_>) -> Result<Completion,
         })
     };
 
-    match args.view.run(PATH, args.format, output, show).await {
-        Err(CliError::Client(error)) => Err(error
-            .explain_missing_route("upgrade it, or use `chronik-agent quorum`")
-            .into()),
-        result => Ok(Completion {
-            outcome: result?,
-            degraded: degraded.get(),
-            exit_code: None,
-        }),
-    }
+    let outcome = args.view.run(PATH, args.format, output, show).await?;
+    Ok(Completion {
+        outcome,
+        degraded: degraded.get(),
+        exit_code: None,
+    })
 }
 
 /// Waits while the cluster is unhealthy only for lack of evidence, as it is just after a server has become ready.

@@ -28,7 +28,6 @@ pub(crate) struct TlsArgs {
         long,
         global = true,
         value_name = "FILE",
-        aliases = ["tls-ca-file", "secrets"],
         env = "CHRONIK_AGENT_TLS_CA_FILE",
         default_value = "/etc/chronik-agent/ca.pem"
     )]

@@ -10,8 +10,7 @@ use chronik_node::api::{
     self,
     status::ClusterStatus,
     voters::{
-        ChangeRequestBody, Member, RecoverRequestBody, VoterChangeResponse, VoterChangeStatus,
-        Voters,
+        Member, RecoverRequest, VoterChangeRequest, VoterChangeResponse, VoterChangeStatus, Voters,
     },
 };
 use chronik_os::clock::now;
@@ -34,7 +33,7 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// The flags of `voters`.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
-pub struct VotersArgs {
+pub(crate) struct VotersArgs {
     /// The subcommand to run instead of listing the members
     #[command(subcommand)]
     act: Option<VotersSubcommand>,
@@ -248,7 +247,7 @@ fn print_wait(
 /// support recovery.
 fn recovery_method(voters: &Voters) -> Option<Recovery> {
     let server = voters.server.parse::<ServerFlag>().ok()?;
-    server.kind().facts().recovery
+    server.kind().properties().recovery_method
 }
 
 /// Warns about data loss, asks for confirmation, starts quorum recovery, and waits for it.
@@ -293,7 +292,7 @@ async fn recover(args: RecoverArgs, output: &mut Output<'_>) -> Result<Outcome, 
         return Ok(Outcome::Failed);
     }
 
-    let request = RecoverRequestBody {
+    let request = RecoverRequest {
         keep: args.keep.clone(),
         force: args.force,
         i_will_lose_data: true,
@@ -329,7 +328,7 @@ async fn recover(args: RecoverArgs, output: &mut Output<'_>) -> Result<Outcome, 
     wait_for_recovery(&client, old, args.timeout, output).await
 }
 
-/// Returns `None` if the request fails, as it does with an agent of an earlier release, which has no status.
+/// Returns `None` if the request fails.
 async fn status(client: &Client) -> Option<ClusterStatus> {
     client.get_json("/v1/status").await.ok()
 }
@@ -415,7 +414,7 @@ impl<'a> VoterChangeSession<'a> {
     }
 
     async fn send(&self, ticket: Option<u64>) -> Result<VoterChangeResponse, ClientError> {
-        let request = ChangeRequestBody {
+        let request = VoterChangeRequest {
             node: self.node.clone(),
             ticket,
             i_will_lose_data: self.i_will_lose_data,

@@ -16,7 +16,7 @@ use crate::cli::{
 
 /// The flags of `wait`.
 #[derive(Debug, Args)]
-pub struct WaitArgs {
+pub(crate) struct WaitArgs {
     #[command(flatten)]
     at: ApiFlags,
     /// Condition to wait for

@@ -92,7 +92,7 @@ fn etcd_directories_follow_etcd_precedence() {
     ] {
         let (configuration, words) = host.parse(command, "data-dir: /f");
         assert_eq!(configuration.data_dir(&words).unwrap(), Some(data.into()));
-        let names = Kind::Etcd.facts().data.unwrap();
+        let names = Kind::Etcd.properties().data.unwrap();
         assert_eq!(
             configuration.log_dir(&words, names).unwrap(),
             wal.map(PathBuf::from)
@@ -824,10 +824,10 @@ impl ServerConfigFixture {
         configuration.set_reported_data_dir(
             &words,
             &self.dir.join("data"),
-            self.kind.facts().data.is_some(),
+            self.kind.properties().data.is_some(),
         )?;
         let servers = [(1, "a"), (2, "b")].map(|(ordinal, name)| {
-            let endpoints = self.kind.facts().endpoints.iter().chain(Kind::Etcd.facts().endpoints);
+            let endpoints = self.kind.properties().endpoints.iter().chain(Kind::Etcd.properties().endpoints);
             let host = format!("{}{ordinal}", self.host);
             let host = if host.contains(':') { format!("[{host}]") } else { host };
             let endpoints: serde_json::Value =

@@ -16,10 +16,10 @@ use crate::{
         client::{Client, ClientError},
         commands::keygen,
         confirm::ask_confirmation,
+        error::CliError,
         output::{Outcome, Output},
     },
     setup::install::{
-        Error,
         rotation::{self, Host, Lag, NextStep, ROTATED},
         secrets::Secrets,
     },
@@ -32,10 +32,11 @@ const RESTART: &str = "chronik-agent maintenance run -- systemctl restart etcd";
 pub(super) async fn run(
     act: &SecretsSubcommand,
     output: &mut Output<'_>,
-) -> Result<Outcome, Error> {
+) -> Result<Outcome, CliError> {
     let text = match act {
         SecretsSubcommand::Create { file, ca_file } => {
-            let secrets = Secrets::generate(keygen::generate(), ca_file).map_err(Error::Usage)?;
+            let secrets =
+                Secrets::generate(keygen::generate(), ca_file).map_err(CliError::Usage)?;
             create(&secrets, file)?
         }
         SecretsSubcommand::Export { file } => create(&Secrets::installed()?, file)?,
@@ -65,7 +66,7 @@ async fn begin(
     flags: &RotationFlags,
     only: &[Secret],
     output: &mut Output<'_>,
-) -> Result<String, Error> {
+) -> Result<String, CliError> {
     let file = read(&flags.file)?;
     let scope: BTreeSet<Secret> = if only.is_empty() {
         ROTATED.into()
@@ -101,7 +102,7 @@ async fn advance(
     saved: &Path,
     yes: bool,
     output: &mut Output<'_>,
-) -> Result<Option<String>, Error> {
+) -> Result<Option<String>, CliError> {
     let file = read(&flags.file)?;
     check_saved(&file, &flags.file, saved)?;
     let scope = rotation::scope(&file);
@@ -169,19 +170,19 @@ fn describe_finished(
     text
 }
 
-fn read(path: &Path) -> Result<Secrets, Error> {
-    private_file::require_file(path).map_err(Error::Usage)?;
+fn read(path: &Path) -> Result<Secrets, CliError> {
+    private_file::require_file(path).map_err(CliError::Usage)?;
     if fs::metadata(path).is_ok_and(|metadata| !metadata.is_file()) {
-        return Err(Error::Usage(format!(
+        return Err(CliError::Usage(format!(
             "{} cannot be rewritten: name a regular file",
             path.display()
         )));
     }
-    Secrets::read("the secrets file", path).map_err(Error::Usage)
+    Secrets::read("the secrets file", path).map_err(CliError::Usage)
 }
 
 /// Checks that `saved` is a separate copy of the secrets `file`, which is at `path`.
-fn check_saved(file: &Secrets, path: &Path, saved: &Path) -> Result<(), Error> {
+fn check_saved(file: &Secrets, path: &Path, saved: &Path) -> Result<(), CliError> {
     let name = path.display();
     let copy = saved.display();
 
@@ -191,17 +192,17 @@ fn check_saved(file: &Secrets, path: &Path, saved: &Path) -> Result<(), Error> {
             .map(|metadata| (metadata.dev(), metadata.ino()))
     };
     if inode(path) == inode(saved) {
-        return Err(Error::Usage(format!(
+        return Err(CliError::Usage(format!(
             "--saved {copy} is the file itself: name the copy that you keep outside the cluster, \
              or pipe it to /dev/stdin"
         )));
     }
 
-    let saved = Secrets::read("--saved", saved).map_err(Error::Usage)?;
+    let saved = Secrets::read("--saved", saved).map_err(CliError::Usage)?;
     let ours = file.fingerprints();
     let theirs = saved.fingerprints();
     if theirs.revision > ours.revision {
-        return Err(Error::Failed(format!(
+        return Err(CliError::Failed(format!(
             "{name} is older than --saved {copy}: continue with a copy of that file"
         )));
     }
@@ -209,7 +210,7 @@ fn check_saved(file: &Secrets, path: &Path, saved: &Path) -> Result<(), Error> {
     // The fingerprints cover the revision, but of the backup keys only the one in use, so all ids are compared too.
     let is_identical = ours == theirs && file.all_ids().eq(saved.all_ids());
     if !is_identical {
-        return Err(Error::Failed(format!(
+        return Err(CliError::Failed(format!(
             "nothing was changed, because --saved {copy} differs from {name}: save that file first"
         )));
     }
@@ -275,7 +276,7 @@ async fn wait_for_hosts(
     scope: &BTreeSet<Secret>,
     flags: &RotationFlags,
     output: &mut Output<'_>,
-) -> Result<(Vec<Host>, bool), Error> {
+) -> Result<(Vec<Host>, bool), CliError> {
     let client = flags.at.client().map_err(|error| error.to_string())?;
     let start = now();
 
@@ -285,7 +286,7 @@ async fn wait_for_hosts(
             .map_err(|error| format!("cannot check the hosts: {error}"))?;
         let is_unknown = |name: &&String| hosts.iter().all(|host| host.name != **name);
         if let Some(name) = flags.without.iter().find(is_unknown) {
-            return Err(Error::Usage(format!(
+            return Err(CliError::Usage(format!(
                 "--without {name}: no member has this name: correct it, or leave it out"
             )));
         }

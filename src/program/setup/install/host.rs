@@ -139,12 +139,7 @@ pub(super) fn inspect(server: Server, config: &Config) -> Result<HostState, Stri
         )
     })?;
 
-    let store = config
-        .flags
-        .backup
-        .url
-        .as_ref()
-        .and_then(|url| url.directory());
+    let store = config.backup.url.as_ref().and_then(|url| url.directory());
     Ok(HostState {
         server,
         files,

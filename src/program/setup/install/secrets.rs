@@ -275,7 +275,7 @@ impl Secrets {
         let digest = Sha256::new_with_prefix("chronik-agent admin API key\n")
             .chain_update(oldest)
             .finalize();
-        Zeroizing::new(digest.iter().map(|byte| format!("{byte:02x}")).collect())
+        Zeroizing::new(data_encoding::HEXLOWER.encode(&digest))
     }
 
     /// Returns a certificate and its key for root. It lasts as long as the CA, whose key root can read anyway.

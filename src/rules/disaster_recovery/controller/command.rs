@@ -421,8 +421,8 @@ fn taken_backup(question: &Question, worker: &Peer) -> Result<Option<String>, St
     }
 }
 
-/// Returns true once `worker` has staged the backup, and every serving host has confirmed that it could join. Hosts of
-/// a release that answers no questions (`can_prepare` is false) are left out. Fails if a host reports an obstacle, or
+/// Returns true once `worker` has staged the backup, and every serving host has confirmed that it could join. Hosts
+/// without a launcher (`can_prepare` is false) are left out. Fails if a host reports an obstacle, or
 /// if one other than `worker` takes too long.
 fn are_hosts_ready(
     question: &Question,

@@ -3,8 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use chronik_core::membership::ReservedTag;
-
 use super::view::View;
 use crate::disaster_recovery::record::{ClusterRecord, Encoding};
 
@@ -34,10 +32,10 @@ pub(super) fn next(previous: Option<&Encoding>, view: &View<'_>) -> Encoding {
         return previous.clone();
     }
 
-    // Scripts and agents of release 0.3.0 may read a store that has always been plain.
+    // Scripts may read a store that has always been plain.
     let is_new_store = previous.is_none();
     let compresses = view.settings.compresses.unwrap_or(is_new_store);
-    if compresses && !has_earlier_agent(view) {
+    if compresses {
         Encoding::Compressed
     } else {
         Encoding::Plain
@@ -133,13 +131,4 @@ fn preferred_key<'a>(view: &'a View<'_>) -> Option<(&'a String, bool)> {
     // Of keys with equally many votes, the last in order wins.
     let (key, count) = votes.into_iter().max_by_key(|(_, count)| *count)?;
     Some((key, count > voters.len() / 2))
-}
-
-/// Returns true if a live agent with `--backup` is of release 0.3.0, which sends no list of keys.
-fn has_earlier_agent(view: &View<'_>) -> bool {
-    view.membership
-        .active()
-        .filter(|member| ReservedTag::Recovery.of(&member.tags).is_some())
-        .filter_map(|member| view.peers.get(&member.id))
-        .any(|peer| peer.report.keys.is_none())
 }

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Instant};
 
 use chronik_core::{
-    bootstrap::{ClusterId, TypedReason, WaitCause},
+    bootstrap::{ClusterId, Reason, WaitCause},
     escape::shown,
     node::NodeId,
 };
@@ -127,7 +127,7 @@ pub(super) fn explain(
     error: Option<&String>,
     has_snapshots: bool,
     restore: &str,
-) -> TypedReason {
+) -> Reason {
     let store_error = state.store_error.as_ref();
     let waiting = state.waiting.as_ref();
     // A conflict means that the store belongs to another cluster or deployment.
@@ -140,43 +140,43 @@ pub(super) fn explain(
     match hold {
         Hold::StoreUnread => {
             let fix = "make sure that this host can read the --backup URL";
-            WaitCause::STORE_UNREAD.typed_reason(&in_parentheses(store_error), fix)
+            WaitCause::STORE_UNREAD.reason(&in_parentheses(store_error), fix)
         }
         // `ClusterExists` means that the store records a cluster which this host has not joined.
         Hold::ClusterExists if !has_snapshots => {
             let fix = "bring its members back; to start again, use another --backup URL";
-            WaitCause::CLUSTER_EXISTS.typed_reason(&recorded_cluster, fix)
+            WaitCause::CLUSTER_EXISTS.reason(&recorded_cluster, fix)
         }
         Hold::ClusterExists | Hold::Recovering if has_conflict => {
             let fix = format!(
                 "it had another --retry-join or namespace: use another --backup URL, and for a \
                  copy of its data, --restore-from; if these hosts are its successors, {restore}"
             );
-            WaitCause::CLUSTER_EXISTS.typed_reason(&recorded_cluster, &fix)
+            WaitCause::CLUSTER_EXISTS.reason(&recorded_cluster, &fix)
         }
         Hold::ClusterExists => {
             let fix = format!(
                 "wait for its members, or if they are lost, {restore}; to start empty, use another \
                  --backup URL"
             );
-            WaitCause::CLUSTER_EXISTS.typed_reason(&recorded_cluster, &fix)
+            WaitCause::CLUSTER_EXISTS.reason(&recorded_cluster, &fix)
         }
         Hold::Importing => {
             let fix = "wait, or correct any error and restart the agents; to start empty, remove \
                        --restore-from";
-            WaitCause::RECOVERING.typed_reason(&in_parentheses(waiting), fix)
+            WaitCause::RECOVERING.reason(&in_parentheses(waiting), fix)
         }
         Hold::Recovering => {
             let detail = in_parentheses(store_error.or(waiting).or(error));
             let fix = "correct any error, or else wait; if it cannot finish, see \"A recovery that \
                        cannot finish\" in runbook.md";
-            WaitCause::RECOVERING.typed_reason(&detail, fix)
+            WaitCause::RECOVERING.reason(&detail, fix)
         }
         // `Replaced` means that a recovery has replaced the cluster of the local data.
         Hold::Replaced if has_conflict => {
             let fix = "the new cluster has another --retry-join or namespace; if it has replaced \
                        this one by mistake, run `chronik-agent backup reinstate`";
-            WaitCause::CLUSTER_REPLACED.typed_reason(&in_parentheses(error), fix)
+            WaitCause::CLUSTER_REPLACED.reason(&in_parentheses(error), fix)
         }
         Hold::Replaced => {
             let fix = format!(
@@ -184,7 +184,7 @@ pub(super) fn explain(
                  cluster; if that is lost, {restore}; if the recovery was a mistake, see \
                  \"Reinstate a cluster\" in runbook.md"
             );
-            WaitCause::CLUSTER_REPLACED.typed_reason(&in_parentheses(error), &fix)
+            WaitCause::CLUSTER_REPLACED.reason(&in_parentheses(error), &fix)
         }
     }
 }

@@ -187,7 +187,7 @@ impl Host {
             error: self.restore_error(records, &facts, view),
             version: last_report.and_then(|launcher| launcher.version),
             can_prepare: last_report.is_some_and(|launcher| launcher.can_prepare),
-            can_export: Some(last_report.is_some_and(|launcher| launcher.can_export)),
+            can_export: last_report.is_some_and(|launcher| launcher.can_export),
             // An odd voter holds other data than the majority.
             has_odd_data: data.is_some() && view.odd_voters.contains(&view.me),
             ..HostReport::default()

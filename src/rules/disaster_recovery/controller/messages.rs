@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_core::{
-    bootstrap::{ClusterId, ServerId, TypedReason},
+    bootstrap::{ClusterId, Reason, ServerId},
     node::NodeId,
 };
 use rand::{RngExt as _, rngs::StdRng};
@@ -104,7 +104,7 @@ pub enum Event {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostUpdate {
     /// The reason why the local server must not start.
-    pub hold: Option<TypedReason>,
+    pub hold: Option<Reason>,
     /// The clusters that recoveries have replaced, and that must never run again.
     pub replaced: BTreeSet<ClusterId>,
     /// The restored cluster, if the agent must now declare its server the only voter.
@@ -124,7 +124,7 @@ pub struct Launcher {
     pub host: Option<String>,
     /// A digest of the paths of the data and log directories.
     pub paths: String,
-    /// `None` from an `exec` up to release 0.7.0.
+    /// `None` if the directories cannot be resolved.
     pub resolved: Option<ResolvedDirs>,
     /// `None` if the stopped server has no readable data.
     pub server_id: Option<ServerId>,

@@ -235,17 +235,12 @@ fn take_step(
     let mut progress = Progress::default();
     let mut works_on_order = false;
 
-    // A step that is idle or writes a record returns at once. The others wait, and go on to the lease below. `Proxy`
-    // renews the order for a restorer of an earlier release, which does not do so itself. `Export` and `Stage` are work
-    // for the local launcher; after an error in staging, this host lets the order lapse. `Close` begins an automatic
-    // recovery, and `End` commits or cancels one.
+    // A step that is idle or writes a record returns at once. The others wait, and go on to the lease below.
+    // `Export` and `Stage` are work for the local launcher; after an error in staging, this host lets the order lapse.
+    // `Close` begins an automatic recovery, and `End` commits or cancels one.
     match step {
         Step::Idle => return StepOutcome::Taken(progress),
         Step::Wait(why) => progress.waiting = Some(why),
-        Step::Proxy(why) => {
-            progress.waiting = Some(why);
-            works_on_order = true;
-        }
         Step::Export => {
             progress.waiting = me.map(Peer::describe_export);
             progress.wants_export = true;

@@ -471,7 +471,7 @@ impl Schedule {
 mod tests {
 
     use super::*;
-    use crate::fixture;
+    use crate::admission::fixture;
 
     #[test]
     fn failed_expiry_is_not_reported_as_a_failed_backup() {

@@ -5,7 +5,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 use super::*;
-use crate::fixture::{member, start};
+use crate::admission::fixture::{member, start};
 
 const MEMBERS: usize = 3;
 const SEEDS: u64 = 3_000;

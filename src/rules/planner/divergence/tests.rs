@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use chronik_core::admission::{Change, Decider, ObservedHealth};
-
 use super::*;
-use crate::fixture::{self, ETCD, mark_down, member, member_entry};
+use crate::admission::{
+    Change, Decider, ObservedHealth,
+    fixture::{self, ETCD, mark_down, member, member_entry},
+};
 
 /// The version of a member that could not be compared.
 const UNKNOWN: usize = 3;
@@ -29,11 +30,12 @@ fn comparison(versions: &[usize]) -> Comparison {
 /// Returns the changes that become due within an hour, with `a` as the leader.
 fn changes(observation: &ClusterObservation, divergence: Option<&Divergence<'_>>) -> Vec<Change> {
     let (mut decider, start) = (Decider::default(), fixture::start());
-    decider.facts.layout.shrink_targets =
+    let mut observation = observation.clone();
+    observation.facts.layout.shrink_targets =
         observation.agents.keys().map(|node| (*node, 3)).collect();
-    divergence.inspect(|it| it.restrict(&mut decider.facts, Some(&member(0))));
-    decider.schedule(observation, start);
-    let schedule = decider.schedule(observation, start + Duration::from_secs(3600));
+    divergence.inspect(|it| it.restrict(&mut observation.facts, Some(&member(0))));
+    decider.schedule(&observation, start);
+    let schedule = decider.schedule(&observation, start + Duration::from_secs(3600));
     schedule.into_iter().map(|it| it.candidate.change).collect()
 }
 

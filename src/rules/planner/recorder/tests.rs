@@ -2,15 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use chronik_core::{
-    admission::{ObservedHealth, Removal},
-    bootstrap::Cluster,
-    membership::Membership,
-};
+use chronik_core::{bootstrap::Cluster, membership::Membership};
 
 use super::*;
 use crate::{
-    fixture::{self, CHRONIK, id, letter, member, member_entry},
+    admission::{
+        ObservedHealth, Removal,
+        fixture::{self, CHRONIK, id, letter, member, member_entry},
+    },
     planner::{Abilities, Desired, HostReport, ServerView, SharedState, Takeover},
 };
 

@@ -4,10 +4,11 @@
 //! Turns have their own check, so one server restarts at a time. Chronik's losses without any restart are left out: a
 //! follower that misses a write leaves the in-sync set at once, and no leadership returns to an unmeasured follower.
 
-use chronik_core::admission::{Redundancy, ReplicaGroup};
-
 use super::{check_election, check_groups};
-use crate::state_search::StateSearch;
+use crate::{
+    admission::{Redundancy, ReplicaGroup},
+    state_search::StateSearch,
+};
 
 const SERVERS: [usize; 3] = [0, 1, 2];
 

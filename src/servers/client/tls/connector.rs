@@ -92,7 +92,6 @@ fn build(
 }
 
 /// Checks a CA file as [`load`] would.
-#[doc(hidden)]
 pub fn check_ca(path: &Path) -> Result<(), String> {
     roots(path, &certificates(path)?).map(drop)
 }

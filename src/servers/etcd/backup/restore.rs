@@ -12,7 +12,7 @@ use std::{
 };
 
 use chronik_core::node::Endpoints;
-use chronik_os::{atomic_file::sync_dir, mounts::free_bytes};
+use chronik_os::atomic_file::sync_dir;
 
 use crate::{
     default_endpoints::etcd::PEER,
@@ -41,6 +41,7 @@ use crate::{
         template::sanitize_name,
         wrapped_command::ServerCommandLine,
     },
+    mounts::free_bytes,
     snapshots::{Login, REVISION_BUMP, RestoreJob, StoredPosition},
     staging::{Staging, remove_tree, rename},
 };

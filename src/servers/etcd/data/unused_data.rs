@@ -11,7 +11,6 @@ use crate::etcd::data::{
 /// Returns true only if the log reaches back to the creation of a single member, and neither it nor the database holds
 /// anything from a client. Data that cannot be opened counts as used, and so does a log of several files. The log is
 /// read up to its first record that does not parse.
-#[doc(hidden)]
 pub fn is_unused(dir: &Path) -> bool {
     let logs = files(&dir.join("member/wal")).unwrap_or_default();
     let [log] = logs.as_slice() else { return false };

@@ -22,7 +22,6 @@ const ROOT: &str = "root";
 
 /// Returns once the etcd at `url` requires authentication. A failure is logged once until it changes, and is retried.
 /// Every step can be repeated, also by several agents at once.
-#[doc(hidden)]
 pub async fn enable_auth(url: Url, files: TlsFiles) {
     let session = Session::new(Client::new(url, files));
     let mut reported = None;

@@ -19,7 +19,6 @@ use crate::{
     pki::host,
 };
 
-#[doc(hidden)]
 pub struct PlainSettings {
     /// Flags become variables too, because etcd refuses a setting that is given as both.
     variables: BTreeMap<String, String>,

@@ -55,7 +55,7 @@ impl Disk {
             .map(|file| self.0.path().join(file))
             .collect();
         let dir = self.0.path().join("data");
-        let data = if driver.kind().facts().data.is_some() {
+        let data = if driver.kind().properties().data.is_some() {
             let dirs = ServerDataDirs {
                 dir,
                 log_dir: log_dir.map(|dir| self.0.path().join(dir)),

@@ -933,20 +933,14 @@ fn disturb(run: &mut Deployment, hosts: usize, rng: &mut StdRng) -> Duration {
         }
         (6, ..) => run.inject(*lasting.choose(rng).unwrap(), host, FOREVER),
         (7, ..) => {
-            let kind = *[FaultKind::StoreOutage, FaultKind::EarlierAgent]
-                .choose(rng)
-                .unwrap();
+            let kind = FaultKind::StoreOutage;
             run.next_host()
                 .into_iter()
                 .for_each(|host| run.inject(kind, host, FOREVER));
             run.add_host();
         }
         (roll, ..) => {
-            let own = [
-                FaultKind::StoreOutage,
-                FaultKind::OrderlyStop,
-                FaultKind::EarlierAgent,
-            ];
+            let own = [FaultKind::StoreOutage, FaultKind::OrderlyStop];
             let kind = if roll < 10 {
                 *own.choose(rng).unwrap()
             } else {

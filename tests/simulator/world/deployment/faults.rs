@@ -54,8 +54,6 @@ pub(crate) enum FaultKind {
     BrokenRestoreTool,
     /// The launcher cannot back up its stopped server.
     BrokenExport,
-    /// The agent reports as release 0.5.0 does, and does not renew an order.
-    EarlierAgent,
     /// The agent is in maintenance mode, as far as recoveries go.
     Maintenance,
     /// The server exits whenever it is started.

@@ -6,15 +6,17 @@ use std::{
 };
 
 use chronik_core::{
-    admission::{Change, ClusterObservation, JoiningServer, NamedMember, Step},
     membership::ReservedTag,
     membership_rpc::{AgentStatusReport, ChangeOperation, ChangeResult, ChangeResultKind, Event},
     node::NodeId,
 };
-use chronik_rules::planner::{
-    AwaitedStep, Desired, Evidence, Inputs, POLL_INTERVAL, Plan, Planner, Request, Safeguard,
-    ServerView, StepError, Update, WriteCheck, removal_intent::RemovalIntent,
-    second_voter::NewVoter,
+use chronik_rules::{
+    admission::{Change, ClusterObservation, JoiningServer, NamedMember, Step},
+    planner::{
+        AwaitedStep, Desired, Evidence, Inputs, POLL_INTERVAL, Plan, Planner, Request, Safeguard,
+        ServerView, StepError, Update, WriteCheck, removal_intent::RemovalIntent,
+        second_voter::NewVoter,
+    },
 };
 
 use super::{

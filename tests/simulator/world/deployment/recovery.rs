@@ -349,9 +349,6 @@ impl Deployment {
             ..
         } = update;
         report.is_watching |= self.site.mutant == Some(StoreMutant::AlwaysWatching);
-        report
-            .can_export
-            .take_if(|_| self.suffers(host, &[FaultKind::EarlierAgent]));
         report.is_backing_up &= self.site.mutant != Some(StoreMutant::SilentBackups);
         report.has_odd_data &= self.site.mutant != Some(StoreMutant::HiddenDifference);
         if self.site.mutant == Some(StoreMutant::HiddenSeedCheck)

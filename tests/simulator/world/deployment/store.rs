@@ -250,9 +250,7 @@ impl Deployment {
             return;
         }
         if head.latest.as_ref() == Some(&record) {
-            if self.site.mutant != Some(StoreMutant::NoRenewals)
-                && !self.suffers(host, &[FaultKind::EarlierAgent])
-            {
+            if self.site.mutant != Some(StoreMutant::NoRenewals) {
                 self.site
                     .store
                     .records

@@ -22,6 +22,7 @@ macro_rules! reasons {
         /// A reason why the server must wait or an operator must act. [`Reason::code`] is for programs; the `Display`
         /// text is for people.
         #[derive(Debug, Clone, PartialEq, Eq)]
+        #[expect(missing_docs, reason = "each variant's sentence describes it and its fields")]
         pub enum Reason {
             $( $(#[$doc])* $variant $({ $( $(#[$field_doc])* $field: $type, )* })?, )*
         }

@@ -1,34 +1,16 @@
-//! Lists the reasons to wait that have no variant of their own in the exhaustive [`Reason`].
+//! Lists the reasons to wait whose details and remedy are worded where they arise.
 //!
-//! Each is published as `Reason::NotAdmitted`. The state machine decides on variants and typed causes. The status, the
-//! API and the gossip tags read a published decision, and recover the cause from its opening words with
-//! `WaitCause::of`. `exec` and `clone` act on the `cause` in the API, so a test checks that every cause can be
-//! recovered unambiguously.
-//!
-//! The cause cannot travel beside the snapshot instead: a `Decision` also reaches the API alone, through the released
-//! `Command::Ask`, and could then meet the causes of another decision.
+//! The API reports each with the code `not_admitted` and its own `cause`, on which `exec` and `clone` act.
 
-use super::Reason;
-
-/// A reason to wait that is reported as [`Reason::NotAdmitted`], although it does not concern admission.
+/// The cause of a [`Reason::Other`](super::Reason::Other).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct WaitCause {
     /// The value of `cause` in API responses.
     pub code: &'static str,
     /// True if the wait may need an operator, so that the cluster is not healthy while it lasts.
     pub degrades: bool,
-    /// The description, in which `{}` stands for the details. The text before them identifies the cause, because
-    /// [`Reason::NotAdmitted`] cannot gain a field.
+    /// The description, in which `{}` stands for the details.
     pub sentence: &'static str,
-}
-
-/// A reason to wait together with its cause, which the [`Reason`] has only as text.
-#[doc(hidden)]
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TypedReason {
-    pub(crate) cause: WaitCause,
-    pub(crate) reason: Reason,
 }
 
 impl WaitCause {
@@ -36,6 +18,11 @@ impl WaitCause {
         code: "incompatible_peer",
         degrades: true,
         sentence: "incompatible agent at {}; it may belong to a running cluster, so no cluster is bootstrapped",
+    };
+    /// Only a warning, for an agent that already has a cluster.
+    pub(crate) const PEER_REFUSED: Self = Self {
+        sentence: "incompatible agent at {}, which counts as down here",
+        ..Self::INCOMPATIBLE_PEER
     };
     pub(crate) const FOUNDERS_NOT_UPGRADED: Self = Self {
         code: "founders_not_upgraded",
@@ -48,19 +35,19 @@ impl WaitCause {
         sentence: "this agent's saved state was rolled back to an older copy, and the local server has not yet \
                    reported whether it has data",
     };
-    #[doc(hidden)]
+    /// The peers have not yet confirmed that this host's state is current.
     pub const ROLLBACK_CHECK: Self = Self {
         code: "rollback_check",
         degrades: true,
         sentence: "waiting for {} to confirm that this host was not reverted to a snapshot",
     };
-    #[doc(hidden)]
+    /// Voters that may have been recovered have not answered yet.
     pub const RECOVERY_CHECK: Self = Self {
         code: "recovery_check",
         degrades: false,
         sentence: "looking for {}, in case the cluster was recovered there while this host was down",
     };
-    #[doc(hidden)]
+    /// The server's data is from a snapshot.
     pub const SNAPSHOT_RESTORED: Self = Self {
         code: "snapshot_restored",
         degrades: true,
@@ -191,72 +178,5 @@ impl WaitCause {
     /// Returns true if `code` is the cause of an agent that stays away from its cluster because it may be a copy.
     pub fn is_quarantine(code: &str) -> bool {
         [Self::STATE_COPIED.code, Self::STATE_DISPLACED.code].contains(&code)
-    }
-
-    /// Returns the reason with this cause.
-    pub fn reason(self, details: &str, remedy: &str) -> Reason {
-        Reason::NotAdmitted {
-            why: self.sentence.replace("{}", details),
-            remedy: remedy.to_owned(),
-        }
-    }
-
-    #[doc(hidden)]
-    pub fn typed_reason(self, details: &str, remedy: &str) -> TypedReason {
-        TypedReason {
-            cause: self,
-            reason: self.reason(details, remedy),
-        }
-    }
-}
-
-impl Reason {
-    /// Returns the code of the [`WaitCause`], or else the reason's own code.
-    pub fn cause(&self) -> &'static str {
-        WaitCause::of(self).map_or(self.code(), |cause| cause.code)
-    }
-
-    /// For a fault of the agent's state, returns true if that state may be a copy. Every other fault has its own variant.
-    pub(crate) fn is_quarantine_fault(&self) -> bool {
-        matches!(self, Self::NotAdmitted { .. })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::bootstrap::AdmissionDelay;
-
-    /// A cause is recognised by the words that precede the details (`{}`) in its sentence. They must match no other
-    /// cause, or details such as a node's name could turn one cause into another.
-    #[test]
-    fn no_cause_opens_with_the_words_of_another() {
-        for cause in WaitCause::ALL {
-            let words_before_details = cause.sentence.split("{}").next().unwrap();
-            let matching_causes = WaitCause::ALL
-                .iter()
-                .filter(|it| it.sentence.starts_with(words_before_details));
-
-            assert_eq!(Vec::from_iter(matching_causes), [cause]);
-        }
-    }
-
-    /// These causes share one reason code, so a reason's cause is recognised from its sentence. The leader can supply
-    /// free text as a reason, which must not be mistaken for one of them.
-    #[test]
-    fn each_cause_is_recognised_and_the_leader_cannot_imitate_it() {
-        let any_cluster = "62561a31-11e1-d629-f1b5-a5b7a7bc0a3b".parse().unwrap();
-        let generic_code = "not_admitted";
-
-        for cause in WaitCause::ALL {
-            let reason = cause.reason("details", "fix");
-            assert_eq!(reason.code(), generic_code, "{cause:?}");
-            let specific_code = cause.code;
-            assert_eq!(reason.cause(), specific_code, "{cause:?}");
-
-            let same_text_from_leader =
-                AdmissionDelay::Other(reason.sentence(), reason.remedy()).reason(any_cluster);
-            assert_eq!(same_text_from_leader.cause(), generic_code, "{cause:?}");
-        }
     }
 }

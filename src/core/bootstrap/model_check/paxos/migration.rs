@@ -360,7 +360,7 @@ fn find_wrong_start_decision(
             let decision = node.machine.decision();
             let awaits_peer = node.disk.knowledge.reports.contains_key(&id(1))
                 && !heard.contains(&1)
-                && matches!(decision.reasons(), [Reason::NotAdmitted { .. }]);
+                && matches!(decision.reasons(), [Reason::Other { .. }]);
             let is_started = matches!(decision, Decision::Bootstrap(_) | Decision::Resume(_));
             let holds = match attested {
                 None => true,

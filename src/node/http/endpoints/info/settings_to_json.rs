@@ -1,17 +1,19 @@
 //! Converts the configuration to the form shown by `GET /v1/info`, with secrets masked.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use chronik_core::{
     bootstrap::{BootstrapPolicy, SeedGate},
     string_enum::StringEnum as _,
 };
+use chronik_os::private_file;
 
 use crate::{api::Settings, config::Config};
 
-/// Converts the configuration to the released `Settings` type, which cannot gain fields. `all_settings` adds newer
-/// flags to it.
 pub(crate) fn settings(config: &Config) -> Settings {
+    let backup = &config.backup;
+    let duration = |duration| humantime::format_duration(duration).to_string();
+
     Settings {
         retry_join: config.seed_specs(),
         bootstrap_expect: config.bootstrap_expect.map(Into::into),
@@ -55,17 +57,53 @@ pub(crate) fn settings(config: &Config) -> Settings {
         reap_left: config.reap_left.to_string(),
         log_format: config.log_format.word().to_owned(),
         log_level: config.log_level.to_string(),
-        on: config
-            .flags
-            .hooks()
+        on: config.reactions.iter().map(ToString::to_string).collect(),
+        tls: config.tls.clone(),
+        etcd_enable_auth: config.etcd_enable_auth,
+        server_timeout: duration(config.server_timeout()),
+        statefulset: config.statefulset.clone(),
+        aws_lifecycle_hook: config.aws_hooks.termination.clone(),
+        aws_launch_hook: config.aws_hooks.launch.clone(),
+        aws_report_unhealthy: config.aws_hooks.reports_unhealthy,
+        drain_time: duration(config.drain_time()),
+        auto_defrag: config.auto_defrag,
+        auto_replace: config.auto_replace,
+        no_periodic_comparison: config.no_periodic_comparison,
+        replace_voters: config.replace_voters,
+        persist_tags: config.member.persists_tags,
+        endpoint_check: config
+            .member
+            .endpoint_checks
             .iter()
             .map(ToString::to_string)
             .collect(),
+        probe_interval: config.member.probe_interval.map(duration),
+        backup: backup.url.as_ref().map(ToString::to_string),
+        backup_interval: duration(backup.interval),
+        backup_retention: duration(backup.retention),
+        backup_compression: backup.compression().map(str::to_owned),
+        backup_key_file: backup.key_file.as_deref().map(display_key_file),
+        backup_record_only: backup.is_record_only,
+        auto_recover: backup.auto_recover,
+        restore_from: backup.restore_from.as_ref().map(ToString::to_string),
+        datacenter: config.datacenter.clone(),
+        metrics: config.metrics,
+        dns: config.dns,
     }
 }
 
 fn display_path(path: Option<&PathBuf>) -> Option<String> {
     path.map(|path| path.display().to_string())
+}
+
+/// Shows a key file by its absolute path if possible, and `env:NAME` as it is.
+fn display_key_file(path: &Path) -> String {
+    if let Ok(absolute) = std::path::absolute(path)
+        && private_file::variable(path).is_none()
+    {
+        return absolute.display().to_string();
+    }
+    path.display().to_string()
 }
 
 #[cfg(test)]

@@ -105,7 +105,6 @@ impl Jobs {
     pub(super) async fn import(self) -> Result<String, String> {
         let source = self
             .config
-            .flags
             .backup
             .restore_from
             .as_ref()
@@ -151,7 +150,7 @@ impl Jobs {
         let expired = self
             .link
             .store
-            .expire(cluster_id, self.config.flags.backup.retention)
+            .expire(cluster_id, self.config.backup.retention)
             .await;
         Ok((backup.id, expired.err().map(String::from)))
     }

@@ -33,7 +33,7 @@ impl Observer {
     pub(super) fn new(config: Arc<Config>, has_snapshots: bool) -> Self {
         let machine = kubernetes::namespace_identity().or_else(machine_digest);
         Self {
-            seeds: seed_digests(&config.retry_join, config.flags.statefulset.as_ref()),
+            seeds: seed_digests(&config.retry_join, config.statefulset.as_ref()),
             config,
             has_snapshots,
             machine,
@@ -113,7 +113,7 @@ impl Observer {
     /// Collects the controller's settings from the flags and the current gossip keys.
     fn settings(&self, snapshot: &Snapshot, backup_keys: KeyIds) -> Settings {
         let config = &self.config;
-        let backup = &config.flags.backup;
+        let backup = &config.backup;
         let keys = snapshot
             .encryption
             .keys
@@ -175,7 +175,7 @@ impl Observer {
     fn host_digest(&self, launcher: &LauncherReport, snapshot: &Snapshot) -> Option<String> {
         let place = if kubernetes::is_in_pod() {
             // A StatefulSet runs at most one pod of a name, and only with its claim.
-            self.config.flags.statefulset.clone()?
+            self.config.statefulset.clone()?
         } else {
             serde_json::to_string(&(&snapshot.myself()?.endpoints, mounts(launcher))).ok()?
         };

@@ -7,15 +7,18 @@ use std::{
 };
 
 use chronik_core::{
-    admission::{RepairCause, VoterCount},
     bootstrap::Attestation,
     membership::{Member, MemberStatus, ReservedTag},
     membership_rpc::{ChangeOperation, ChangeResultKind, ChangeTarget},
     node::NodeId,
+    shared_state::RepairCause,
 };
 use chronik_os::clock::now;
 use chronik_providers::{Ec2Lifecycle, GroupState};
-use chronik_rules::planner::{History, MemberState, Verdict, is_defragmenting};
+use chronik_rules::{
+    admission::VoterCount,
+    planner::{History, MemberState, Verdict, is_defragmenting},
+};
 use chronik_servers::launch::data_dir::unix_ms;
 use tokio::time::sleep;
 
@@ -58,7 +61,7 @@ struct GroupHealth<'a> {
 /// Runs for as long as the agent does. Returns at once if no flag says that this instance is in a group.
 pub(super) async fn watch(handle: &Handle, configuration: &LiveConfig) {
     let config = configuration.now().config.clone();
-    let hooks = &config.flags.aws_hooks;
+    let hooks = &config.aws_hooks;
     let is_in_group =
         hooks.termination.is_some() || hooks.launch.is_some() || hooks.reports_unhealthy;
     if !is_in_group {

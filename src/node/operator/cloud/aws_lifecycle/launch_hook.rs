@@ -19,7 +19,7 @@ const MAX_INTERVAL: Duration = Duration::from_secs(60);
 /// Returns once the group no longer waits for this instance, or at once if the flag is not set.
 pub(super) async fn watch(handle: &Handle, configuration: &LiveConfig) {
     let config = configuration.now().config.clone();
-    let Some(hook) = &config.flags.aws_hooks.launch else {
+    let Some(hook) = &config.aws_hooks.launch else {
         return;
     };
 

@@ -148,7 +148,7 @@ pub(super) fn locate(
     own: &Endpoints,
     snapshot: &Snapshot,
 ) {
-    let facts = driver.kind().facts();
+    let facts = driver.kind().properties();
     let peer_endpoint = facts.endpoints.first();
     let Some((_, announced)) = peer_endpoint.and_then(|endpoint| endpoint.of(own)) else {
         return;

@@ -7,7 +7,6 @@ use std::{
 };
 
 use chronik_core::{
-    admission::{Change, ClusterObservation, JoiningServer, NamedMember, ObservedHealth},
     bootstrap::{AdmissionStatus, Cluster, ClusterId},
     membership::Membership,
     membership_rpc::{ChangeResult, ChangeResultKind},
@@ -15,10 +14,13 @@ use chronik_core::{
     string_enum::StringEnum as _,
 };
 use chronik_os::clock::now;
-use chronik_rules::planner::{
-    self, AwaitedStep, Evidence, Inputs, POLL_INTERVAL, Plan, PlannedChange, Planner, Request,
-    ServerView, StepError, Update,
-    second_voter::{NewVoter, voter_list_with},
+use chronik_rules::{
+    admission::{Change, ClusterObservation, JoiningServer, NamedMember, ObservedHealth},
+    planner::{
+        self, AwaitedStep, Evidence, Inputs, POLL_INTERVAL, Plan, PlannedChange, Planner, Request,
+        ServerView, StepError, Update,
+        second_voter::{NewVoter, voter_list_with},
+    },
 };
 use chronik_servers::{
     Driver, Fault, MemberChange, PolledMemberStatus, ServerPollResult, ServerRequestError,
@@ -159,7 +161,7 @@ impl ChangeApplier {
         request: Option<&Request>,
     ) -> Result<ReconcileStatus, Stopped> {
         self.follow_cluster(cluster.id);
-        let has_auto_replace = self.configuration.now().config.flags.auto_replace;
+        let has_auto_replace = self.configuration.now().config.auto_replace;
         let turns = &self.handle.operator.turns;
         turns.handle_poll(&*self.driver, reported, has_auto_replace, now());
 

@@ -31,7 +31,7 @@ pub(crate) fn desired(config: &Config, handle: &Handle) -> Desired {
         is_timeout_explicit: config.flags.replace_failed.is_some(),
         is_in_maintenance,
         has_gossip_key: config.encrypt_key_file.is_some(),
-        skips_periodic_comparison: config.flags.no_periodic_comparison,
+        skips_periodic_comparison: config.no_periodic_comparison,
     }
 }
 
@@ -54,7 +54,6 @@ pub(super) fn host_report(config: &Config, handle: &Handle, is_server_up: bool) 
         turn: Some(operator.turns.turn().report(now())),
         start: operator.turns.server_start(now()).map(Box::new),
         auto_replace: config
-            .flags
             .auto_replace
             .then(|| operator.turns.auto_replace_report(now())),
         running_version: None,
@@ -176,7 +175,7 @@ impl Poll<'_> {
         if let Some(name) = self.peer_endpoint_in_use(own_endpoints) {
             names.push(name.clone());
         }
-        if let Some(usual) = self.driver.kind().facts().endpoints.first() {
+        if let Some(usual) = self.driver.kind().properties().endpoints.first() {
             names.extend(
                 usual
                     .names
@@ -203,7 +202,7 @@ impl Poll<'_> {
         // No endpoint has the listed address, as when a leader that has moved is still listed at its old one. With a
         // built-in driver, the caller falls back on the usual endpoint name. Other kinds have no usual name, so their
         // endpoint is recognised by its port.
-        let has_usual_name = !self.driver.kind().facts().endpoints.is_empty();
+        let has_usual_name = !self.driver.kind().properties().endpoints.is_empty();
         if has_usual_name {
             return None;
         }

@@ -3,7 +3,7 @@
 //!
 //! The simulator has no such server.
 
-use chronik_core::admission::Change;
+use chronik_rules::admission::Change;
 use chronik_servers::{MemberChange, ServerMember, ServerPollResult};
 
 /// The servers that have been admitted but do not yet appear in the cluster configuration.

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use chronik_core::admission::Change;
+use chronik_rules::admission::Change;
 use chronik_servers::{Fault, ServerRequestError};
 
 /// Consecutive refusals after which the leader counts as stuck. Attempts are half a second apart, and etcd routinely
@@ -102,8 +102,8 @@ impl RefusalTracker {
 
 #[cfg(test)]
 mod tests {
-    use chronik_core::admission::NamedMember;
     use chronik_os::clock::now;
+    use chronik_rules::admission::NamedMember;
 
     use super::*;
 

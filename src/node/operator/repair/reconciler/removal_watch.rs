@@ -45,7 +45,7 @@ pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) -> Infallib
         let now = now();
 
         // The outlived voters matter only for a kind of server that supports `voters recover`.
-        if kind.facts().recovery.is_some() {
+        if kind.properties().recovery_method.is_some() {
             record_outlived(&handle, &config.state_dir, &mut stored).await;
         }
 

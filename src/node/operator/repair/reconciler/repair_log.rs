@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use chronik_core::admission::RepairCause;
+use chronik_core::shared_state::RepairCause;
 use chronik_rules::planner::ChangeRecord;
 
 use crate::handle::Handle;
@@ -55,7 +55,5 @@ fn evidence(cause: RepairCause) -> &'static str {
         RepairCause::ZoneImbalance => "a server in another zone spreads the voters more evenly",
         RepairCause::Stalled => "its server responded but did not replicate",
         RepairCause::NotReady => "it did not start or did not keep up with the leader",
-        // `RepairCause` is non-exhaustive. No present cause reaches this arm.
-        _ => "it was down",
     }
 }

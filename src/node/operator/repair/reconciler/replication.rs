@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use chronik_core::admission::Placement;
+use chronik_rules::admission::Placement;
 use chronik_servers::{Driver, ServerMember, ServerPollResult, ServerRequestError};
 
 /// Interval between checks while replication is complete and the members are unchanged. A check may list every stream

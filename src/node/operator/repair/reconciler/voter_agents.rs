@@ -224,7 +224,7 @@ fn had_agent_at_last_poll(member: &ServerMember, agent: NodeId, snapshot: &Snaps
 
 /// Returns true if the member's id is the name of `agent` with a suffix, as `exec` forms it.
 fn is_named_after(kind: Kind, member: &ServerMember, agent: NodeId, snapshot: &Snapshot) -> bool {
-    if !kind.facts().is_named_by_exec {
+    if !kind.properties().is_named_by_exec {
         return false;
     }
     let Some((name, _suffix)) = member.member.rsplit_once('-') else {
@@ -354,7 +354,7 @@ fn agent_by_name(
     member: &ServerMember,
     snapshot: &Snapshot,
 ) -> Option<NodeId> {
-    if !kind.facts().is_named_by_exec {
+    if !kind.properties().is_named_by_exec {
         return None;
     }
     agent_by_data(kind, response, member, snapshot)
@@ -440,7 +440,7 @@ fn announced_address(
         Some(agent) => &agent.endpoints,
         None => &recorded?.endpoints,
     };
-    let (_, address) = kind.facts().endpoints.first()?.of(endpoints)?;
+    let (_, address) = kind.properties().endpoints.first()?.of(endpoints)?;
     Some(address.to_owned())
 }
 
@@ -470,7 +470,7 @@ fn voter_ref(
     }
 
     // No known agent announces this member, so identify it by its address.
-    let peer_endpoint = kind.facts().endpoints.first()?;
+    let peer_endpoint = kind.properties().endpoints.first()?;
     let name: EndpointName = peer_endpoint.names.first()?.parse().ok()?;
     let address = member.addresses.first()?;
     Some(VoterRef::Endpoint(name, address.clone()))

@@ -219,10 +219,7 @@ fn describe(members: Vec<Member>, voters: &[u8], offered: &[u8]) -> Vec<Host> {
         }
     });
     let view = Arc::new(View::new(Completeness::Complete, usable.collect()));
-    let snapshot = FullSnapshot {
-        view,
-        ..FullSnapshot::new(Arc::new(snapshot))
-    };
+    let snapshot = Snapshot { view, ..snapshot };
 
     let status = fixture::api().0.handle.assess(&snapshot);
     to_api_hosts(&status, &snapshot).hosts

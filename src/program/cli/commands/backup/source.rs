@@ -1,14 +1,14 @@
 //! Defines `--from`, with which a command reads backups itself instead of through the agent.
 
-use std::{io, path::PathBuf};
+use std::path::PathBuf;
 
 use chronik_backup::{
-    KeyFile, StoreError,
+    KeyFile,
     backup_state::timestamp,
     source::{OpenedSource, RestoreSource},
 };
 use chronik_core::node::ClusterName;
-use chronik_node::{api::Time, storage::api_token::TokenError};
+use chronik_node::api::Time;
 use clap::{Args, ValueHint};
 use serde::Deserialize;
 
@@ -49,31 +49,6 @@ impl KeyFlag {
                 .clone()
                 .or_else(|| agent.backup_key_file.clone()),
         )
-    }
-}
-
-/// The error of a `backup` command. `CliError` is public and exhaustive, so it cannot hold a source's errors.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum Failure {
-    #[error(transparent)]
-    Client(#[from] ClientError),
-    #[error(transparent)]
-    Token(#[from] TokenError),
-    #[error(transparent)]
-    Output(#[from] io::Error),
-    #[error("{0}")]
-    Source(String),
-}
-
-impl From<String> for Failure {
-    fn from(message: String) -> Self {
-        Self::Source(message)
-    }
-}
-
-impl From<StoreError> for Failure {
-    fn from(error: StoreError) -> Self {
-        Self::Source(error.to_string())
     }
 }
 

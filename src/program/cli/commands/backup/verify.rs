@@ -10,16 +10,18 @@ use std::{
 
 use chronik_backup::{KeyFile, source::OpenedSource};
 use chronik_core::{escape::shown, node::Endpoints};
-use chronik_os::mounts::free_bytes;
-use chronik_servers::{ServerDataDirs, ServerFlag, TlsFiles, snapshots::RestoreJob};
+use chronik_servers::{
+    ServerDataDirs, ServerFlag, TlsFiles, mounts::free_bytes, snapshots::RestoreJob,
+};
 use clap::Args;
 use futures_util::TryStreamExt as _;
 use serde::Deserialize;
 
-use super::source::{AgentSettings, Failure, KeyFlag, SourceFlag, describe};
+use super::source::{AgentSettings, KeyFlag, SourceFlag, describe};
 use crate::cli::{
     api_flags::ApiFlags,
     client::Client,
+    error::CliError,
     output::{Outcome, Output},
 };
 
@@ -48,7 +50,7 @@ pub(super) async fn run(
     args: &VerifyArgs,
     output: &mut Output<'_>,
     interrupt: impl Future<Output = ()>,
-) -> Result<Outcome, Failure> {
+) -> Result<Outcome, CliError> {
     let (source, server, endpoints) = open(args).await?;
     let snapshots = server.snapshots(&TlsFiles::default());
     let snapshots = snapshots
@@ -90,7 +92,7 @@ pub(super) async fn run(
 }
 
 /// Returns the snapshot, and the kind and the endpoints of the server to restore it for.
-async fn open(args: &VerifyArgs) -> Result<(OpenedSource, ServerFlag, Endpoints), Failure> {
+async fn open(args: &VerifyArgs) -> Result<(OpenedSource, ServerFlag, Endpoints), CliError> {
     #[derive(Deserialize)]
     struct Node {
         endpoints: Endpoints,
@@ -148,7 +150,7 @@ async fn open(args: &VerifyArgs) -> Result<(OpenedSource, ServerFlag, Endpoints)
 /// Returns the backup keys of the secrets file at `path`. With an `agent`, it fails if a live host in that agent's
 /// cluster gossips a later revision of the secrets, or a backup key that the file lacks.
 #[cfg(all(feature = "tls", feature = "backup"))]
-async fn saved_keys(path: &Path, agent: Option<&Client>) -> Result<KeyFile, Failure> {
+async fn saved_keys(path: &Path, agent: Option<&Client>) -> Result<KeyFile, CliError> {
     use chronik_core::membership::ReservedTag;
     use chronik_node::api::Members;
     use chronik_servers::pki::fingerprints::Fingerprints;
@@ -163,7 +165,7 @@ async fn saved_keys(path: &Path, agent: Option<&Client>) -> Result<KeyFile, Fail
                 && let Some(ids) = ReservedTag::Secrets.of(&host.tags)
                 && saved.is_older_than(&Fingerprints::decode(ids))
             {
-                return Err(Failure::Source(format!(
+                return Err(CliError::Failed(format!(
                     "--secrets {} lacks the current secrets of {}: save the current file, \
                      which `secrets export` writes there",
                     path.display(),
@@ -176,7 +178,7 @@ async fn saved_keys(path: &Path, agent: Option<&Client>) -> Result<KeyFile, Fail
 }
 
 #[cfg(not(all(feature = "tls", feature = "backup")))]
-fn saved_keys(_: &Path, _: Option<&Client>) -> std::future::Ready<Result<KeyFile, Failure>> {
+fn saved_keys(_: &Path, _: Option<&Client>) -> std::future::Ready<Result<KeyFile, CliError>> {
     std::future::ready(Err(
         "--secrets needs a build with the features `tls` and `backup`"
             .to_owned()

@@ -194,7 +194,7 @@ fn find_problems(selected: &[&api::Member]) -> Option<String> {
             ));
             continue;
         }
-        // There is nothing to compare, as with an agent of an earlier release.
+        // There is nothing to compare until the agent has read its server's settings.
         if settings.shared.is_empty() {
             continue;
         }

@@ -108,10 +108,7 @@ pub(super) async fn restart(
     output: &mut Output<'_>,
 ) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
-    let before: TurnStatus = client
-        .get_json(PATH)
-        .await
-        .map_err(|error| error.explain_missing_route("upgrade it"))?;
+    let before: TurnStatus = client.get_json(PATH).await?;
     let Some(launch) = before.launch else {
         say(output, NOT_SUPERVISED);
         return Ok(Outcome::Failed);
@@ -248,8 +245,7 @@ async fn end_turn(
 
     if code != 0 {
         let failure_path = with_query(PATH, [("failed", request.owner.clone())]);
-        // Report the failure. An agent of an earlier release rejects this request, so its result is ignored, and the
-        // plain release below follows in any case.
+        // Report the failure. The release below follows even if that fails.
         client.delete::<TurnStatus>(&failure_path).await.ok();
     }
     let path = release_path(&request);
@@ -278,10 +274,7 @@ async fn await_grant(
     limit: Option<Duration>,
     output: &mut Output<'_>,
 ) -> Result<Outcome, CliError> {
-    let mut status: TurnStatus = client
-        .put(PATH, request)
-        .await
-        .map_err(|error| error.explain_missing_route("upgrade it"))?;
+    let mut status: TurnStatus = client.put(PATH, request).await?;
     let start = now();
     let mut last_reason = None;
 
@@ -291,8 +284,7 @@ async fn await_grant(
         let is_unexplained = last_reason.is_none() && now() >= start + SILENCE;
         if reason.is_none() && is_unexplained {
             reason = Some(String::from(
-                "no turn has been granted yet; the leader's agent must be running, and of version \
-                 0.4.0 or later",
+                "no turn has been granted yet; the leader's agent must be running",
             ));
         }
         if let Some(reason) = reason
@@ -410,7 +402,7 @@ async fn retry(
     loop {
         match request().await {
             Err(error) if error.is_transient() && now() < deadline => sleep(POLL_INTERVAL).await,
-            result => return result.map_err(|error| error.explain_missing_route("upgrade it")),
+            result => return result,
         }
     }
 }

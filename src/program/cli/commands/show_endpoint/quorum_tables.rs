@@ -2,35 +2,16 @@
 
 use std::io;
 
-use chronik_core::{escape::shown, mode::VoterSource, node::NodeId};
+use chronik_core::{escape::shown, mode::VoterSource};
 use chronik_node::api::{
-    Quorum,
-    failure_domains::FailureDomain,
+    Quorum, QuorumVoter,
     hosts::{Host, HostHealth, Hosts, agent_word},
 };
-use serde::Deserialize;
 
 use crate::cli::output::{Output, locations, relative_time::age, table};
 
-/// The fields of the response that earlier releases lack.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-pub(super) struct Details {
-    voter_source: VoterSource,
-    voter_list_restarted: bool,
-    voter_list: Vec<Voter>,
-    failure_domains: Vec<FailureDomain>,
-}
-
-#[derive(Deserialize)]
-struct Voter {
-    id: Option<NodeId>,
-    name: String,
-}
-
 pub(super) fn print(
     quorum: &Quorum,
-    details: &Details,
     hosts: Option<&Hosts>,
     output: &mut Output<'_>,
 ) -> io::Result<()> {
@@ -44,12 +25,12 @@ pub(super) fn print(
         )?;
     }
 
-    table::show_pairs(output, overview_rows(quorum, details))?;
+    table::show_pairs(output, overview_rows(quorum))?;
 
-    if !details.voter_list.is_empty() {
+    if !quorum.voter_list.is_empty() {
         let heading = ["VOTER", "COUNTS", "STATUS", "MISSING FOR"].map(str::to_owned);
         let mut rows = vec![heading.to_vec()];
-        for voter in &details.voter_list {
+        for voter in &quorum.voter_list {
             let host = hosts.and_then(|hosts| hosts.get(voter.id?));
             rows.push(voter_row(voter, host, quorum));
         }
@@ -57,7 +38,7 @@ pub(super) fn print(
         table::show_sorted(output, rows, 0)?;
     }
 
-    locations::print(&details.failure_domains, quorum.voters, output)
+    locations::print(&quorum.failure_domains, quorum.voters, output)
 }
 
 /// Returns the missing voters whose servers are known to have outlived their agents.
@@ -72,7 +53,7 @@ fn running_without_agent<'a>(quorum: &Quorum, hosts: Option<&'a Hosts>) -> Vec<&
         .collect()
 }
 
-fn overview_rows(quorum: &Quorum, details: &Details) -> Vec<(&'static str, String)> {
+fn overview_rows(quorum: &Quorum) -> Vec<(&'static str, String)> {
     let alive = format!(
         "{} of {}; a quorum needs {}",
         quorum.voters_alive, quorum.voters, quorum.required
@@ -82,18 +63,16 @@ fn overview_rows(quorum: &Quorum, details: &Details) -> Vec<(&'static str, Strin
         rows.push(("Alive", alive));
     }
 
-    let source = match details.voter_source {
-        VoterSource::Server => Some("listed by the server"),
-        VoterSource::Agents if details.voter_list_restarted => {
-            Some("chosen by the agents, who restarted their list after the loss of a majority")
+    let source = match quorum.voter_source {
+        VoterSource::Server => "listed by the server",
+        VoterSource::Agents if quorum.voter_list_restarted => {
+            "chosen by the agents, who restarted their list after the loss of a majority"
         }
-        VoterSource::Agents => Some("chosen by the agents"),
-        VoterSource::Expected => Some("not chosen yet"),
-        // Earlier releases do not name the source.
-        VoterSource::None if quorum.voters > 0 => None,
-        VoterSource::None => Some("none, because no agent has --bootstrap-expect"),
+        VoterSource::Agents => "chosen by the agents",
+        VoterSource::Expected => "not chosen yet",
+        VoterSource::None => "none, because no agent has --bootstrap-expect",
     };
-    rows.extend(source.map(|source| ("Voters", source.to_owned())));
+    rows.push(("Voters", source.to_owned()));
 
     if let Some(expect) = quorum.expect {
         let outcome = if quorum.expect_met { "met" } else { "not met" };
@@ -112,7 +91,7 @@ fn overview_rows(quorum: &Quorum, details: &Details) -> Vec<(&'static str, Strin
     rows
 }
 
-fn voter_row(voter: &Voter, host: Option<&Host>, quorum: &Quorum) -> Vec<String> {
+fn voter_row(voter: &QuorumVoter, host: Option<&Host>, quorum: &Quorum) -> Vec<String> {
     let missing = quorum.missing.iter().find(|missing| {
         missing.id == voter.id && (voter.id.is_some() || missing.name == voter.name)
     });

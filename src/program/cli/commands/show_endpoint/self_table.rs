@@ -6,7 +6,6 @@ use chronik_core::membership::ReservedTag;
 use chronik_node::api::{
     LocalAgentInfo,
     bootstrap::{Driver, Server},
-    former_id::SelfResponse,
     hosts::Hosts,
 };
 
@@ -15,11 +14,10 @@ use crate::cli::output::{Output, relative_time::ago, table};
 type Row = (&'static str, String);
 
 pub(super) fn print(
-    response: &SelfResponse,
+    me: &LocalAgentInfo,
     hosts: Option<&Hosts>,
     output: &mut Output<'_>,
 ) -> io::Result<()> {
-    let me = &response.myself;
     let role = match hosts.and_then(|hosts| hosts.get(me.id)) {
         Some(host) => host.role.word().to_owned(),
         None => me.role.to_string(),
@@ -30,7 +28,7 @@ pub(super) fn print(
         .filter(|(key, _)| !ReservedTag::is_internal(key));
 
     let mut rows = vec![("Name", me.name.to_string()), ("Id", me.id.to_string())];
-    rows.extend(response.former_id.map(|id| ("Former id", id.to_string())));
+    rows.extend(me.former_id.map(|id| ("Former id", id.to_string())));
     rows.extend([
         ("Cluster", me.cluster.to_string()),
         ("Role", role),

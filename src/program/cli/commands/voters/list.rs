@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use chronik_core::escape::shown;
-use chronik_node::api::voters::{Member, VotersResponse};
+use chronik_node::api::voters::{Member, Voters};
 
 use crate::cli::{
     client::Client,
@@ -28,10 +28,10 @@ pub(super) async fn run(
         return Ok(Outcome::Done);
     }
 
-    let mut response: VotersResponse = client.get_json("/v1/voters").await?;
+    let mut response: Voters = client.get_json("/v1/voters").await?;
     // A server that has just started lists no members yet. If a loss of data is reported, that is shown at once.
     for _ in 0..MAX_RETRIES {
-        if !response.voters.members.is_empty() || !response.data_lost.is_empty() {
+        if !response.members.is_empty() || !response.data_lost.is_empty() {
             break;
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
@@ -50,7 +50,7 @@ pub(super) async fn run(
         )?;
     }
 
-    let members = &response.voters.members;
+    let members = &response.members;
     if members.is_empty() {
         writeln!(
             output.err,
@@ -59,7 +59,7 @@ pub(super) async fn run(
         return Ok(Outcome::NothingMatched);
     }
 
-    let process = if response.voters.server.is_empty() {
+    let process = if response.server.is_empty() {
         "AGENT"
     } else {
         "SERVER"
@@ -83,7 +83,7 @@ pub(super) async fn run(
         )?;
     }
 
-    for wait in &response.voters.waits {
+    for wait in &response.waits {
         writeln!(output.out, "{} is waiting: {}", wait.name, wait.message)?;
     }
     for member in members {
@@ -114,12 +114,12 @@ pub(super) async fn run(
 
 /// Returns a member's row in the `voters` table. On a terminal, the state column may say `leader` or `data lost`. Piped
 /// output says `leads` and `down` instead, because scripts may match those words.
-fn row(member: &Member, response: &VotersResponse, terminal: bool) -> Vec<String> {
-    let leader = response.voters.leader.as_ref();
+fn row(member: &Member, response: &Voters, terminal: bool) -> Vec<String> {
+    let leader = response.leader.as_ref();
     let is_leader = leader.is_some_and(|leader| leader.member == member.member);
     let state = if response.data_lost.contains_key(&member.name) {
         if terminal { "data lost" } else { "down" }
-    } else if !response.voters.answers || response.unknown.contains_key(&member.member) {
+    } else if !response.answers || response.unknown.contains_key(&member.member) {
         // The list is out of date while the local server cannot be queried.
         "unknown"
     } else if is_leader {
