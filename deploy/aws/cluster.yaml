@@ -510,34 +510,22 @@ Resources:
                 --query 'Stacks[0].StackStatus' --output text) || true
             [[ $stack != CREATE_IN_PROGRESS ]] || sed -i '/^join-only/s/true/false/' /etc/chronik-agent.toml
 
-            # An updated stack may still name the agent 0.2.0, which lacks these flags.
             agent=/usr/local/bin/chronik-agent
-            flags=$($agent --help)
-            [[ $flags != *--aws-launch-hook* ]] || cat >>/etc/chronik-agent.toml <<EOF
+            cat >>/etc/chronik-agent.toml <<EOF
             aws-launch-hook = "chronik-launch"
             aws-report-unhealthy = $(setting '${ReportUnhealthy}' true false)
             EOF
 
             # The target group needs two failed checks, 5 s apart, and time to act on them.
-            [[ $flags != *--drain-time* ]] || echo 'drain-time = "15s"' >>/etc/chronik-agent.toml
+            echo 'drain-time = "15s"' >>/etc/chronik-agent.toml
 
             [[ $defaults == defaults-0.3 ]] && defrag=false || defrag=true
-            [[ $flags != *--auto-defrag* ]] ||
-                echo "auto-defrag = $(setting '${AutoDefrag}' "$defrag" false)" >>/etc/chronik-agent.toml
+            echo "auto-defrag = $(setting '${AutoDefrag}' "$defrag" false)" >>/etc/chronik-agent.toml
 
-            if [[ $flags == *--auto-recover* ]]; then
-                printf '%s\n' 'backup = "s3://${BackupBucket}"' 'auto-recover = ${AutoRecover}' >>/etc/chronik-agent.toml
-            elif ${AutoRecover}; then
-                echo "AutoRecover=true deletes volumes, but this agent takes no backups: set AgentUrl to 0.3.0 or later" >&2
-                exit 1
-            fi
+            printf '%s\n' 'backup = "s3://${BackupBucket}"' 'auto-recover = ${AutoRecover}' >>/etc/chronik-agent.toml
 
             source='${RestoreFrom}'
             if [[ $source && $stack == CREATE_IN_PROGRESS ]]; then
-                if [[ $flags != *--restore-from* ]]; then
-                    echo "This agent would start empty instead of restoring $source: set AgentUrl to 0.4.0 or later" >&2
-                    exit 1
-                fi
                 echo "restore-from = '$source'" >>/etc/chronik-agent.toml
             fi
 
@@ -555,10 +543,6 @@ Resources:
             }
             arn='${Secrets}'
             if [[ $arn ]]; then
-                if [[ $flags != *--backup-key-file* ]]; then
-                    echo "This agent would ignore Secrets: set AgentUrl to 0.4.0 or later" >&2
-                    exit 1
-                fi
                 secrets=$(aws secretsmanager get-secret-value --secret-id "$arn" --query SecretString --output text)
                 if [[ $secrets != *AGE-SECRET-KEY-1*-----END* ]]; then
                     echo "$arn is not a secrets file: store the whole file, with --secret-string file://FILE" >&2
@@ -582,14 +566,6 @@ Resources:
             systemctl daemon-reload
             trap - EXIT
             systemctl enable --now --no-block chronik-agent etcd
-
-            # The agent 0.2.0 neither completes the hook nor passes the check while it waits behind a spare.
-            if [[ $flags != *--aws-launch-hook* ]]; then
-                until $agent health --for caught-up || [[ $($agent status --format json) == *'"healthy"'*enough_voters* ]]; do
-                    sleep 5
-                done
-                complete_hook chronik-launch CONTINUE
-            fi
 
             if [[ $stack == CREATE_IN_PROGRESS ]]; then
                 until $agent health --for caught-up; do sleep 5; done

@@ -62,7 +62,7 @@ def test_state_stays_level_and_an_expired_voter_returns_as_a_new_member(new_clus
 
 
 def test_earlier_release_works_in_a_cluster_whose_reports_have_expired(new_cluster, record_property):
-    earlier_release = released_agent("9e4033fc")
+    earlier_release = released_agent()
     cluster = start_cluster(new_cluster)
     writer = cluster.start_writer()
     replace_oldest(cluster, cluster.hosts, REPLACEMENTS_BEFORE_EXPIRY + 5)

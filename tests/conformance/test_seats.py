@@ -311,9 +311,8 @@ def test_refresh_before_the_first_start(deploy, record_property):
 
 
 @pytest.mark.nightly
-@pytest.mark.parametrize("release", ["8a3e3007", "6406d0aa"])
-def test_minio_from_released_voters_restarts_after_upgrade_and_replacement(deploy, record_property, release):
-    released = released_agent(release)
+def test_minio_from_released_voters_restarts_after_upgrade_and_replacement(deploy, record_property):
+    released = released_agent()
     require_aws(released)
     deployment = deploy("minio")
 

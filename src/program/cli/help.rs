@@ -350,8 +350,8 @@ pub(super) fn with_grouped_help(program: Command, level: HelpLevel) -> Command {
         .help_template(text)
 }
 
-/// Names the flags that `--help` does not describe. Scripts, such as that of the released `CloudFormation` templates,
-/// search `--help` for a flag to learn whether the agent supports it.
+/// Names the flags that `--help` does not describe. The `CloudFormation` template of 0.9.0 searches `--help` for a
+/// flag to learn whether the agent supports it. Later templates do not.
 fn other_flag_names(program: &Command) -> String {
     let is_described = |flag: &String| {
         let row = format!("\n  {flag} ");
