@@ -105,7 +105,7 @@ fn snapshot(
             remarks: vec![],
             certificate: None,
             offers: vec![],
-            words: vec![],
+            directives: vec![],
             holders: [].into(),
             admits: None,
         }),

@@ -41,7 +41,7 @@ fn node(number: usize, now: Instant) -> Gossip {
         expect: None,
         endpoints: [("raft".parse().unwrap(), addr.to_string())].into(),
         tags: [("zone".parse().unwrap(), "eu-central-1a".to_owned())].into(),
-        founding: BootstrapSummary::default(),
+        bootstrap: BootstrapSummary::default(),
     };
     let settings = Settings {
         cluster: "chronik".parse().unwrap(),
@@ -211,12 +211,12 @@ pub(super) fn machine(size: usize, expect: NonZeroU16, now: Instant) -> Machine 
         admission: BootstrapPolicy::Found,
         entry: bootstrap::ServerJoinMethod::Free,
         seed_gate: SeedGate::Patient,
-        words: bootstrap::DirectiveScope::Here,
+        directive_scope: bootstrap::DirectiveScope::Here,
         timing: bootstrap::BallotTiming::LAN,
     };
     let record = NodeRecord {
         epoch: Epoch(1),
-        founding: BootstrapRecord::blank(key(0)),
+        bootstrap: BootstrapRecord::empty(key(0)),
     };
     let mut machine = Machine::new(gossip, config, record, StdRng::seed_from_u64(1), now);
     for number in 1..size {

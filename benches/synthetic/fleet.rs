@@ -261,7 +261,7 @@ async fn settled_state(addr: SocketAddr, rng: &mut StdRng) -> (AgentState, Metad
                 .iter()
                 .find(|record| WirePeer::new(&record.owner).addr() == addr);
             let metadata = gossip::decode(&own.unwrap().metadata).unwrap();
-            assert!(metadata.founding.cluster_id.is_some(), "{metadata:?}");
+            assert!(metadata.bootstrap.cluster_id.is_some(), "{metadata:?}");
             return (state, metadata);
         }
         previous = state.records;

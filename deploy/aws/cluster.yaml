@@ -71,21 +71,21 @@ Parameters:
     Description: >-
       Whether to recover from a lost majority without an operator. true deletes each volume with its instance, so losing
       all instances loses the writes since the last backup. The group then retains any instance that does not hand over its
-      data, until you terminate it. Needs the agent 0.3.0 or later
+      data, until you terminate it
     Default: "false"
     AllowedValues: ["true", "false"]
   RestoreFrom:
     Type: String
     Description: >-
       s3://BUCKET[/PREFIX] in this region, such as another stack's output Backups, or one snapshot. A new stack starts
-      from it, and can only read it. Needs the agent 0.4.0 or later
+      from it, and can only read it
     Default: ""
     AllowedPattern: ^(s3://[a-z0-9.-]+(/[\w.=+-]+)*)?$
   Secrets:
     Type: String
     Description: >-
       Full ARN of your Secrets Manager secret with the file from `chronik-agent secrets create`. Its key encrypts the
-      backups, so it must outlive the stack. Needs the agent 0.4.0 or later
+      backups, so it must outlive the stack
     Default: ""
     AllowedPattern: ^(arn:[a-z-]+:secretsmanager:[a-z0-9-]+:[0-9]{12}:secret:[\w/+=.@-]+)?$
   Tls:
@@ -471,12 +471,12 @@ Resources:
             Environment=CHRONIK_AGENT_ENCRYPT_KEY_FILE=%d/keys
             EOF
 
-            # Only root, the agent and etcd get the token that changes need. The tarball of 0.2.0 lacks the drop-in.
+            # Only root, the agent and etcd get the token that changes need.
             drop_in=/usr/local/share/doc/chronik-agent/examples/token.conf
             openssl rand -hex 32 | install -D -m 600 /dev/stdin /etc/chronik-agent/token
             for unit in chronik-agent etcd; do
                 mkdir -p "/etc/systemd/system/$unit.service.d"
-                [[ ! -e $drop_in ]] || install -m 644 $drop_in "/etc/systemd/system/$unit.service.d/"
+                install -m 644 $drop_in "/etc/systemd/system/$unit.service.d/"
             done
 
             # Compaction discards history and a report ends an instance, so an updated stack gets them only by choice.

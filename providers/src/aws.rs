@@ -50,7 +50,6 @@ pub use self::{
 };
 use crate::{
     discover::{Cadence, Discover, InstanceState, ListKind, Presence},
-    failure::Failure,
     registration::{Registration, Source},
     seeds::{DiscoverError, FailureKind, Seeds},
     spec::error::SpecError,
@@ -466,7 +465,7 @@ impl Discover for Provider {
             let mut no_tags = TagCollector::default();
             instances::list(&client, &filter, self.port(), &endpoint_info, &mut no_tags).await
         });
-        into_discover_result(self.run(request).await).map(|lookup| lookup.seeds)
+        into_discover_result(self.run(request).await)
     }
 }
 

@@ -135,7 +135,7 @@ impl Account {
     }
 
     async fn refreshed_ips(&self) -> Vec<String> {
-        ips(&self.provider.refresh().await.unwrap().seeds)
+        ips(&self.provider.refresh().await.unwrap())
     }
 }
 

@@ -1,7 +1,7 @@
 //! Tests every known failure of an EC2 endpoint: the error message, the number of attempts, the failure kind, and
 //! recovery on the next valid response.
 
-use chronik_providers::{Coverage, Discover, DiscoverError, FailureKind, Seeds, Spec};
+use chronik_providers::{Coverage, Discover, DiscoverError, FailureKind, Spec};
 
 use crate::{
     aws::{ONE_INSTANCE, REGION_AND_CREDENTIALS},

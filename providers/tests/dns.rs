@@ -45,6 +45,22 @@ fn seeds(addrs: &[&str], ttl: u64, warnings: &[&str]) -> Seeds {
     }
 }
 
+/// Returns the seeds of a poll in which a query for IPv6 addresses has failed.
+fn without_ipv6(seeds: Seeds) -> Seeds {
+    Seeds {
+        coverage: Coverage::Unresolved,
+        lacks_ipv6: true,
+        ..seeds
+    }
+}
+
+fn absence(message: &str) -> Result<Seeds, DiscoverError> {
+    failure(message).map_err(|error| DiscoverError {
+        kind: FailureKind::Absent,
+        ..error
+    })
+}
+
 fn failure(message: &str) -> Result<Seeds, DiscoverError> {
     Err(DiscoverError {
         provider: "dns",
@@ -145,7 +161,7 @@ async fn unresolvable_srv_target_is_a_warning_unless_it_is_the_only_one() {
     let lost = "no target of _lost._udp.svc.test. has an address: missing.svc.test. does not exist (NXDOMAIN)";
     assert_eq!(
         discover_once(&knot.spec("_lost._udp.svc.test")).await,
-        failure(lost)
+        absence(lost)
     );
 }
 
@@ -172,7 +188,7 @@ async fn failed_srv_query_fails_the_poll() {
     // The name server has the zone `svc.test`, which lacks this name.
     assert_eq!(
         discover_once(&knot.spec("_x._udp.svc.test")).await,
-        failure("_x._udp.svc.test. does not exist (NXDOMAIN)")
+        absence("_x._udp.svc.test. does not exist (NXDOMAIN)")
     );
 
     // Its zone `servfail.test` is broken.
@@ -238,15 +254,15 @@ async fn resolves_a_and_aaaa_records() {
 
     assert_eq!(
         resolve("txt.svc.test", "").await,
-        failure("txt.svc.test. has neither an A nor an AAAA record")
+        absence("txt.svc.test. has neither an A nor an AAAA record")
     );
     assert_eq!(
         resolve("x.svc.test", "").await,
-        failure("x.svc.test. does not exist (NXDOMAIN)")
+        absence("x.svc.test. does not exist (NXDOMAIN)")
     );
     assert_eq!(
         resolve("_gossip._udp.svc.test", "port=1").await,
-        failure("_gossip._udp.svc.test. has neither an A nor an AAAA record"),
+        absence("_gossip._udp.svc.test. has neither an A nor an AAAA record"),
         "with a port, the name is a host name"
     );
 }
@@ -372,12 +388,12 @@ async fn handles_misbehaving_name_servers() {
         (
             "A is answered, AAAA is not",
             "aonly",
-            resolved(&[&timed_out("aonly")]),
+            resolved(&[&timed_out("aonly")]).map(without_ipv6),
         ),
         (
             "SRV targets are a working one, `aonly` and `drop`",
             "_mixed._udp",
-            resolved(&[&timed_out("aonly"), &timed_out("drop")]),
+            resolved(&[&timed_out("aonly"), &timed_out("drop")]).map(without_ipv6),
         ),
         (
             "the only SRV target is `drop`",
@@ -435,7 +451,13 @@ async fn recovers_after_each_name_server_fault() {
             .unwrap()
             .connect(7946)
             .unwrap();
-        assert_eq!(provider.discover().await, failure(&text), "{name}");
+        let is_absent = ["nxdomain", "nodata"].contains(&name);
+        let expected = if is_absent {
+            absence(&text)
+        } else {
+            failure(&text)
+        };
+        assert_eq!(provider.discover().await, expected, "{name}");
         (name, provider)
     });
     let providers = futures_util::future::join_all(failing_polls).await;
@@ -522,7 +544,10 @@ async fn failed_aaaa_query_keeps_a_records_and_warns() {
         "no name server answers for halffail.bad.test.: 127.0.0.1:{} returned SERVFAIL",
         server.port
     );
-    assert_eq!(answer, Ok(seeds(&[GOOD_ADDR], GOOD_TTL, &[&warning])));
+    assert_eq!(
+        answer,
+        Ok(without_ipv6(seeds(&[GOOD_ADDR], GOOD_TTL, &[&warning])))
+    );
 }
 
 #[tokio::test]

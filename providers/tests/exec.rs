@@ -44,12 +44,15 @@ fn failed_silent_or_endless_command_fails_the_poll_with_its_cause() {
     for (command, line) in [
         (
             "echo token AKIAIOSFODNN7EXAMPLE expired >&2; exit 3",
-            "the command failed (exit status: 3): token <redacted> expired",
+            "the command failed: exit status: 3: token <redacted> expired",
         ),
         // A pipeline has the exit status of its last command. An earlier failure yields empty output, which must not
         // count as an empty list.
         ("false | cat", "the command's output lists no address"),
-        ("yes", "the command printed more than 4 MiB and was killed"),
+        (
+            "yes",
+            "the command failed: it wrote more than 4194304 bytes, and was killed",
+        ),
     ] {
         let output = run_exec_provider(command, "");
 
@@ -79,7 +82,7 @@ fn credentials_are_masked_before_truncation() {
 
     let failed = run_exec_provider(&command, "");
 
-    let error = format!("error: exec: the command failed (exit status: 3): {padding} <redacted>");
+    let error = format!("error: exec: the command failed: exit status: 3: {padding} <redacted>");
     assert_eq!(failed.stderr_lines, [error]);
 }
 
@@ -90,7 +93,7 @@ async fn hanging_command_is_killed() {
 
     let output = run_exec_provider(&format!("{sleep} & echo 10.0.0.1; {sleep}"), "");
 
-    let line = "error: exec: the command or one of its child processes did not finish within 10s and was killed";
+    let line = "error: exec: the command failed: it timed out after 10 s, and was killed";
     assert_eq!(output.code, EXIT_POLL_FAILED);
     assert_eq!(output.stderr_lines, [line]);
     assert!(output.elapsed < Duration::from_secs(20));

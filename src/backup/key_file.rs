@@ -55,6 +55,7 @@ impl KeyFile {
         }
     }
 
+    /// Creates a key file from `text`, which was already read from `path`.
     #[cfg(feature = "backup")]
     pub fn of_text(path: PathBuf, text: Zeroizing<String>) -> Self {
         Self {
@@ -66,6 +67,7 @@ impl KeyFile {
 
 #[cfg(feature = "backup")]
 impl KeyFile {
+    /// Returns the id of each key in the file.
     pub async fn ids(&self) -> Result<Vec<String>, String> {
         Ok(self.read().await?.iter().map(keys::id).collect())
     }

@@ -41,6 +41,7 @@ pub(super) struct BucketAddress {
 }
 
 impl StoreUrl {
+    /// Returns the path of the store if it is a local directory.
     #[cfg(feature = "backup")]
     pub fn directory(&self) -> Option<&std::path::Path> {
         if let Location::Directory(path) = &self.location {

@@ -145,7 +145,7 @@ impl Bootstrap {
         let me = record.node_id();
         // If the cluster name has changed, this shelves the state of the old name and restores that of the new one. The
         // result counts as saved, and reaches the disk only with the next save. Until then, a restart switches again.
-        let record = record.with_cluster_name(&config.cluster_name, config.words);
+        let record = record.with_cluster_name(&config.cluster_name, config.directive_scope);
         let inputs = DecisionInputs::new(config, me);
 
         let mut bootstrap = Self {
@@ -230,11 +230,11 @@ impl Bootstrap {
             // Only a response is trusted, so a push with new entries merely makes this node ask.
             Body::Known(theirs) => self.handle_state_push(from, theirs),
             Body::Answer(response) => self.handle_state_response(from, response, now),
-            // A founder asks whether the local server is empty. `Blank` and `NotBlank` are the responses to that.
+            // A founder asks whether the local server is empty. `Empty` and `NotEmpty` are the responses to that.
             Body::Look(probe) => self.handle_empty_data_request(from, *probe, now),
             // The flag says whether the sender's server has no data and is waiting to start.
-            Body::Blank(probe) => self.handle_empty_data_response(from, *probe, true, now),
-            Body::NotBlank(probe) => self.handle_empty_data_response(from, *probe, false, now),
+            Body::Empty(probe) => self.handle_empty_data_response(from, *probe, true, now),
+            Body::NotEmpty(probe) => self.handle_empty_data_response(from, *probe, false, now),
             Body::Prepare(_)
             | Body::Promise(_)
             | Body::Accept(_)
@@ -405,7 +405,7 @@ impl Bootstrap {
 
         // A cluster without a certificate may exist only in other nodes' reports. A server that joins it is recorded as
         // started, but is not assumed to have data.
-        let certificates = &self.paxos.replicated_state().foundings;
+        let certificates = &self.paxos.replicated_state().initial_configs;
         let joins_uncertified_cluster =
             matches!(decision, Decision::Join(_)) && !certificates.contains_key(&group.cluster_id);
         self.record_server_started(group.cluster_id, joins_uncertified_cluster);
@@ -459,7 +459,7 @@ impl Bootstrap {
         // Proposed overrides are given up too, so that they cannot become rival clusters later.
         let mut given_up: BTreeSet<ClusterId> = active.clusters.keys().copied().collect();
         for proposal in self.offers() {
-            given_up.insert(proposal.founding.id());
+            given_up.insert(proposal.initial_config.id());
         }
         given_up.remove(&kept);
 
@@ -480,7 +480,7 @@ impl Bootstrap {
         let proposals = self.offers();
         let is_proposed = proposals
             .iter()
-            .any(|proposal| proposal.founding.id() == id);
+            .any(|proposal| proposal.initial_config.id() == id);
         let active = self.paxos.record().active_clusters();
         if !is_proposed && !active.clusters.contains_key(&id) {
             return Err(ResolveRefused::Unknown(id));
@@ -636,7 +636,7 @@ impl Bootstrap {
     /// Returns the nodes that operators have removed with `forget`, according to the saved state, each with the last
     /// known run of its agent. Nodes without a known run are omitted.
     pub fn forgotten(&self) -> BTreeMap<NodeId, LastNodeGeneration> {
-        let tombstones = self.outbox.record().knowledge.tombstones_by_node();
+        let tombstones = self.outbox.record().replicated_state.tombstones_by_node();
         tombstones
             .into_values()
             .filter_map(|tombstone| Some((tombstone.id, tombstone.last?)))
@@ -668,7 +668,7 @@ impl Bootstrap {
     pub fn is_durable(&self) -> bool {
         let saved = self.outbox.record();
         let latest = self.paxos.record();
-        saved.knowledge == latest.knowledge && saved.notes == latest.notes
+        saved.replicated_state == latest.replicated_state && saved.notes == latest.notes
     }
 
     /// Returns the persistent bootstrap state to write to disk, if it has changed. Returns `None` while there is a
@@ -737,13 +737,13 @@ impl Bootstrap {
     /// Returns the manual bootstrap commands that are in effect: those that choose which cluster to keep after a split
     /// brain, and those that declare a node or address permanently gone. A declaration is omitted if its node or
     /// address is responding again.
-    pub fn words(&self) -> Vec<DirectiveSummary> {
+    pub fn directives(&self) -> Vec<DirectiveSummary> {
         let is_responding_again = |action: &DirectiveAction| {
             action
                 .gone()
                 .is_some_and(|gone| self.inputs.is_responding(gone))
         };
-        operator::directive::summarize_directives(&self.paxos.replicated_state().words)
+        operator::directive::summarize_directives(&self.paxos.replicated_state().directives)
             .filter(|directive| !is_responding_again(&directive.said))
             .collect()
     }
@@ -772,7 +772,7 @@ impl Bootstrap {
         let is_alive = |id| self.inputs.is_alive(id);
         let authority = self.paxos.record().authority();
         let selection =
-            || authority.select_voter_list(cluster.id, cluster.founding.as_ref(), &is_alive);
+            || authority.select_voter_list(cluster.id, cluster.initial_config.as_ref(), &is_alive);
         cluster.established && selection().list.is_some()
     }
 
@@ -875,7 +875,7 @@ impl Bootstrap {
 
     /// Returns the initial configurations of the active clusters, if there may be several and none has had a server.
     pub(crate) fn serverless_rivals(&self) -> Vec<InitialConfig> {
-        let certificates = &self.paxos.replicated_state().foundings;
+        let certificates = &self.paxos.replicated_state().initial_configs;
         let is_committed = self.inputs.server().is_some() || self.inputs.pinned_cluster().is_some();
         if certificates.len() < 2 || is_committed || self.has_had_server() {
             return Vec::new();
@@ -900,20 +900,20 @@ impl Bootstrap {
     pub fn certificate(&self) -> Option<&Certificate> {
         self.paxos
             .replicated_state()
-            .foundings
+            .initial_configs
             .get(&self.outcome.cluster.as_ref()?.id)
     }
 
     /// Returns a hash of the saved bootstrap state that agents replicate to each other, so that peers can detect
     /// differences; `None` if that state is empty.
-    pub fn knowledge(&self) -> Option<u64> {
+    pub fn replicated_state(&self) -> Option<u64> {
         let saved = self.outbox.record();
-        let scope = self.inputs.config().words;
+        let scope = self.inputs.config().directive_scope;
         if self.inputs.is_in_memory() {
             let state = storage::write_failure::shareable_state(saved, self.paxos.record());
             self.expiry.digest(&state, scope)
         } else {
-            self.expiry.digest(&saved.knowledge, scope)
+            self.expiry.digest(&saved.replicated_state, scope)
         }
     }
 

@@ -98,7 +98,7 @@ pub fn frame(data: &[u8]) {
 /// Fuzzes bootstrap messages: each one that decodes must survive a round trip, and must also be accepted by
 /// `Message::decode_and_verify`, which skips some verification.
 pub fn founding(data: &[u8]) {
-    let record = BootstrapRecord::blank(key(1));
+    let record = BootstrapRecord::empty(key(1));
     let open = |bytes: &[u8]| {
         bootstrap::Message::decode_and_verify(bytes, &record, true, |_| true, &|_, _| false).is_ok()
     };

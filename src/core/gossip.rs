@@ -196,7 +196,7 @@ impl Gossip {
 
     /// Signs a bootstrap message and sends it to another member. Does nothing if that member is this node, is unknown,
     /// has failed or has left.
-    pub fn send_founding(&mut self, to: NodeId, message: Vec<u8>, now: Instant) {
+    pub fn send_bootstrap_message(&mut self, to: NodeId, message: Vec<u8>, now: Instant) {
         let Some(peer) = self.parts.members.peer(&to) else {
             return;
         };
@@ -692,7 +692,7 @@ mod tests {
             expect: None,
             endpoints: BTreeMap::new(),
             tags: BTreeMap::new(),
-            founding: BootstrapSummary::default(),
+            bootstrap: BootstrapSummary::default(),
         }
     }
 
@@ -854,8 +854,8 @@ mod tests {
         put_member(&MemberState::down(*leaver.me()), &mut packet);
         deliver_swim(&mut leaver, &packet, peer.me().addr(), now);
 
-        // Rejoining would start a new generation, which raises `bump`.
-        assert_eq!(leaver.me().bump(), 0, "a node that left must not rejoin");
+        // Rejoining would start a new generation, which raises `rejoins`.
+        assert_eq!(leaver.me().rejoins(), 0, "a node that left must not rejoin");
         assert_eq!(
             leaver.poll_transmit(),
             None,
@@ -876,7 +876,7 @@ mod tests {
             vec![],
         );
         deliver_swim(&mut renewed, &declaration, prober.me().addr(), now);
-        assert_eq!(renewed.me().bump(), 1);
+        assert_eq!(renewed.me().rejoins(), 1);
 
         // Drop the messages in which the node announces its new generation.
         while renewed.poll_transmit().is_some() || renewed.poll_dial().is_some() {}
@@ -1216,7 +1216,7 @@ mod tests {
             let record = other
                 .record(node.me().addr(), stamp, metadata("n1"))
                 .unwrap();
-            node.run_actions([Action::HandleForeignGeneration(*record.life())], now);
+            node.run_actions([Action::HandleForeignGeneration(*record.generation())], now);
             drain_events(node)
         };
 
@@ -1250,8 +1250,8 @@ mod tests {
 
         // The peer sends a state that lists the node at each epoch, signed with a copy of the node's key.
         for epoch in [Epoch(Epoch::LAST.0 - 1), Epoch::LAST] {
-            let last_bump = u16::MAX;
-            let claim = node.me().with_generation(epoch, last_bump);
+            let last_rejoins = u16::MAX;
+            let claim = node.me().with_generation(epoch, last_rejoins);
             let mut state = peer.parts.shared_state();
             state.members = vec![MemberState::alive(claim)];
             let other_instance = 99;
@@ -1278,7 +1278,7 @@ mod tests {
         let now = start();
         let (mut node, hostile) = joined_pair(now);
         let record = |number| fake_node(number, hostile.me().addr()).1;
-        let alive = |record: &Arc<Record>| MemberState::alive(record.life().peer());
+        let alive = |record: &Arc<Record>| MemberState::alive(record.generation().peer());
         let accepts_state = |node: &mut Gossip, records: Vec<Arc<Record>>| {
             let members = records.iter().map(alive).collect();
             let state = SharedState {
@@ -1303,9 +1303,9 @@ mod tests {
 
         // Neither gossip nor a direct addition takes it beyond the limit.
         let more = [record(100_000), record(100_001)];
-        let items = more
-            .iter()
-            .map(|record| Rumour::Metadata(record.life().peer(), Arc::clone(record)).encode());
+        let items = more.iter().map(|record| {
+            Rumour::Metadata(record.generation().peer(), Arc::clone(record)).encode()
+        });
         let gossip = gossip_message(
             &hostile,
             &node,
@@ -1313,13 +1313,13 @@ mod tests {
             items.collect(),
         );
         deliver_swim(&mut node, &gossip, hostile.me().addr(), now);
-        let add_member = node.parts.add_if_new(&more[0].life().peer());
+        let add_member = node.parts.add_if_new(&more[0].generation().peer());
         node.parts.actions.push_front(add_member);
         node.parts.dispatch(now);
         assert_eq!(node.membership().members.len(), MAX_MEMBERS);
 
         // Updates about known members are still processed.
-        let known = record(5).life().peer();
+        let known = record(5).generation().peer();
         let gossip = gossip_message(&hostile, &node, vec![MemberState::down(known)], vec![]);
         deliver_swim(&mut node, &gossip, hostile.me().addr(), now);
         let status = node.status(known.id);
@@ -1334,7 +1334,7 @@ mod tests {
 
         for number in 0..6_000 {
             let (own, record) = fake_node(number, hostile.me().addr());
-            let peer = record.life().peer();
+            let peer = record.generation().peer();
             let evidence = Evidence::Silent;
             let accusation = Accusation {
                 from: peer.id,
@@ -1376,7 +1376,12 @@ mod tests {
 
         // The nodes learn of each other by rumour, but the requester does not get the owner's metadata.
         let requester_peer = *requester.me();
-        let proof = *owner.parts.members.record(&owner.me().id).unwrap().life();
+        let proof = *owner
+            .parts
+            .members
+            .record(&owner.me().id)
+            .unwrap()
+            .generation();
         requester
             .parts
             .handle_rumour(Rumour::Announced(proof.peer(), proof.into()), begin);
@@ -1481,7 +1486,7 @@ mod tests {
             let proof = *forgotten_key
                 .record(peer.addr(), stamp, metadata("n2"))
                 .unwrap()
-                .life();
+                .generation();
             node.parts
                 .handle_rumour(Rumour::Announced(peer, proof.into()), now);
             node.parts.dispatch(now);
@@ -1489,11 +1494,11 @@ mod tests {
             assert_eq!(node.status(peer.id), None, "{state:?}");
         }
 
-        // The forgotten process joins by itself. `bump` counts its generations.
+        // The forgotten process joins by itself. `rejoins` counts its generations.
         forgotten.join([node.me().addr()], now);
         exchange_all(&mut node, &mut forgotten, now);
         assert!(
-            forgotten.me().bump() > peer.bump(),
+            forgotten.me().rejoins() > peer.rejoins(),
             "the node rejoins in a new generation"
         );
         assert_eq!(node.status(peer.id), Some(MemberStatus::Alive));

@@ -85,7 +85,7 @@ pub struct Machine {
     /// The cached list of gossip members, as served to API readers.
     membership: Membership,
     quorum: Quorum,
-    founding: Status,
+    bootstrap_status: Status,
     /// Nodes that operators have removed with `forget` and that gossip has already been asked to drop.
     forgotten: BTreeMap<NodeId, LastNodeGeneration>,
     /// State of the membership RPC, through which agents coordinate changes to the servers' cluster configuration.
@@ -115,25 +115,25 @@ impl Machine {
     /// Creates the machine from the gossip state and the bootstrap configuration. `record` must already be on disk.
     pub fn new(
         gossip: Gossip,
-        founding: bootstrap::Config,
+        config: bootstrap::Config,
         record: NodeRecord,
         mut rng: StdRng,
         now: Instant,
     ) -> Self {
         let NodeRecord {
             epoch,
-            founding: record,
+            bootstrap: record,
         } = record;
-        let expect = expected_servers(&founding);
+        let expect = expected_servers(&config);
         let seed_wait = SeedWaitPolicy {
-            seed_timeout: founding.timing.patience,
+            seed_timeout: config.timing.patience,
             ..SeedWaitPolicy::default()
         };
         // A node that was upgraded from the old state format advertises its former id in a reserved tag.
         let tags = OwnTags::new(gossip.own_metadata().tags.clone(), record.former_id());
 
         let rpc = MembershipRpc::new(StdRng::from_rng(&mut rng));
-        let bootstrap = Bootstrap::new(founding, record, now, rng);
+        let bootstrap = Bootstrap::new(config, record, now, rng);
         let succession = Succession::new(gossip.me().id, now);
 
         // The first versions of the views for API readers.
@@ -143,7 +143,7 @@ impl Machine {
             ..Quorum::forming(&membership, expect)
         };
         let certificate = bootstrap.certificate().cloned().map(Arc::new);
-        let founding = Status {
+        let bootstrap_status = Status {
             index: 1,
             ..Self::status(&bootstrap, None, certificate)
         };
@@ -164,7 +164,7 @@ impl Machine {
             follower_summary: FollowerSummary::default(),
             membership,
             quorum,
-            founding,
+            bootstrap_status,
             forgotten: BTreeMap::new(),
             rpc,
             voters: VoterState {
@@ -196,7 +196,7 @@ impl Machine {
             fault: bootstrap.fault().cloned(),
             remarks: bootstrap.remarks().to_vec(),
             offers: bootstrap.offers(),
-            words: bootstrap.words(),
+            directives: bootstrap.directives(),
             holders: bootstrap.holders().clone(),
             admits: bootstrap.admits(),
         }
@@ -362,7 +362,7 @@ impl Machine {
     /// deliver the returned decision until the state is on disk.
     pub fn server_asks(&mut self, server_id: Option<&ServerId>, now: Instant) -> Decision {
         if server_id.is_some_and(|id| self.is_other_server(id, now)) {
-            return self.founding.decision_for(server_id);
+            return self.bootstrap_status.decision_for(server_id);
         }
         self.refresh_tracker.mark_outdated();
         self.bootstrap.server_asks(server_id, now)
@@ -371,7 +371,7 @@ impl Machine {
     /// Records that the local server is being started now, and returns the decision that it starts under.
     pub fn server_begins(&mut self, report: ServerReport, now: Instant) -> Decision {
         if self.is_other_server(&report.server_id, now) {
-            return self.founding.decision_for(Some(&report.server_id));
+            return self.bootstrap_status.decision_for(Some(&report.server_id));
         }
         self.refresh_tracker.mark_outdated();
         let report = self.record_server_report(report, now);
@@ -387,7 +387,7 @@ impl Machine {
         let last = self.gossip.peer(id);
         let last = last.map(|peer| LastNodeGeneration {
             epoch: peer.epoch(),
-            bump: peer.bump(),
+            rejoins: peer.rejoins(),
             addr: peer.addr(),
         });
         self.bootstrap().forget(id, last, by, now)
@@ -399,7 +399,7 @@ impl Machine {
     /// vote may have chosen a cluster that runs out of reach, and its volume may return on another host.
     pub fn reap(&mut self, id: NodeId, now: Instant) {
         let member = self.membership().members.get(&id);
-        let cluster = self.founding.cluster.as_ref();
+        let cluster = self.bootstrap_status.cluster.as_ref();
         let is_allowed = member
             .is_some_and(|member| may_reap(member, cluster) || self.is_departed_non_voter(member));
         if is_allowed && let Some(peer) = self.gossip.peer(id) {
@@ -410,7 +410,7 @@ impl Machine {
 
     /// Returns true if `member` is down and has no vote on the agents' own list, in a cluster that may never be established.
     fn is_departed_non_voter(&self, member: &Member) -> bool {
-        let Some(cluster) = &self.founding.cluster else {
+        let Some(cluster) = &self.bootstrap_status.cluster else {
             return false;
         };
         !member.status.is_active()
@@ -435,7 +435,7 @@ impl Machine {
         self.gossip.poll_dial()
     }
 
-    /// Returns the next event for the caller. `SaveEpoch` and `Founding` events are handled internally and never
+    /// Returns the next event for the caller. `SaveEpoch` and `BootstrapMessage` events are handled internally and never
     /// returned.
     pub fn poll_event(&mut self) -> Option<Event> {
         self.events.pop_front()
@@ -459,10 +459,10 @@ impl Machine {
             self.handle_gossip_event(event, now);
         }
         self.sync_membership(now);
-        // `send_founding` carries the signed messages of the membership RPC and the succession as well as bootstrap's.
+        // `send_bootstrap_message` carries the signed messages of the membership RPC and the succession as well as bootstrap's.
         // It drops those for members that are unknown or down.
         while let Some((to, message)) = self.rpc.poll_talk() {
-            self.gossip.send_founding(to, message, now);
+            self.gossip.send_bootstrap_message(to, message, now);
         }
 
         self.update_peer_view_if_due(now);
@@ -485,7 +485,7 @@ impl Machine {
         self.discard_abandoned_clusters(now);
         while let Some(Outgoing { to, message }) = self.bootstrap.poll_message() {
             let bytes = minicbor::to_vec(&message).expect("writing to a vector cannot fail");
-            self.gossip.send_founding(to, bytes, now);
+            self.gossip.send_bootstrap_message(to, bytes, now);
         }
 
         self.apply_forget_directives(now);
@@ -503,7 +503,7 @@ impl Machine {
         let has_protocol_news = self.gossip.take_protocol_news();
         // Contacts and seeds are not kept current while a cluster is known.
         let has_lost_cluster =
-            self.founding.cluster.is_some() && self.bootstrap.cluster().is_none();
+            self.bootstrap_status.cluster.is_some() && self.bootstrap.cluster().is_none();
         if has_protocol_news
             || has_lost_cluster
             || self
@@ -538,7 +538,7 @@ impl Machine {
             let is_applied = self.forgotten.get(id) == Some(last);
             if !is_applied {
                 // Gossip keeps the node if it has restarted or rejoined since the run that the operator forgot.
-                let peer = Peer::new(*id, last.addr, last.epoch, last.bump);
+                let peer = Peer::new(*id, last.addr, last.epoch, last.rejoins);
                 self.gossip.forget(peer, now);
             }
         }
@@ -582,11 +582,11 @@ impl Machine {
     /// optimisation never delays a bootstrap.
     fn has_aged(&self, now: Instant) -> bool {
         let may_take_part = self.bootstrap.may_vote()
-            || self.founding.server.is_some()
+            || self.bootstrap_status.server.is_some()
             || self.membership.members.len() <= MAX_EAGERLY_REFRESHED_MEMBERS;
         (self.bootstrap.cluster().is_none() && may_take_part)
             || self.quorum.stale
-            || self.founding.server != self.server.status(now)
+            || self.bootstrap_status.server != self.server.status(now)
     }
 
     fn poll_seed_change(&mut self, now: Instant) -> bool {
@@ -595,13 +595,13 @@ impl Machine {
             && self.peer_view_builder().have_seeds_changed()
     }
 
-    /// Acts on one event from gossip. `SaveEpoch` and `Founding` are consumed here; every other event is also queued
+    /// Acts on one event from gossip. `SaveEpoch` and `BootstrapMessage` are consumed here; every other event is also queued
     /// for the caller.
     fn handle_gossip_event(&mut self, event: Event, now: Instant) {
         match event {
             // Gossip has moved to a later epoch, which is marked as unsaved so that `poll_save` returns it.
             Event::SaveEpoch(epoch) => self.epoch_state.begin(epoch),
-            Event::Founding(from, bytes) => self.handle_peer_message(from, &bytes, now),
+            Event::BootstrapMessage(from, bytes) => self.handle_peer_message(from, &bytes, now),
             // Peers know of a run under this node's id that its record lacks. If that run is still going on, the record
             // was copied. Otherwise it was rolled back.
             Event::ForeignLife(is_running) => {
@@ -652,7 +652,9 @@ impl Machine {
             // The membership RPC has handled the message completely.
             RpcDispatch::Here => {}
             // The leader's agent says whether the local server has been added to the cluster.
-            RpcDispatch::Word(status) => self.bootstrap().hear_admittance(from, *status, now),
+            RpcDispatch::AdmissionStatus(status) => {
+                self.bootstrap().hear_admittance(from, *status, now)
+            }
             // The message is not one of the membership RPC, so it can only be for bootstrap.
             RpcDispatch::Foreign => match self.bootstrap.open(from, bytes) {
                 Ok(message) => self.handle_bootstrap_message(from, &message, now),
@@ -676,7 +678,7 @@ impl Machine {
 
     /// Returns the state machine for requests between agents, such as forwarding a membership change to the leader's
     /// agent.
-    pub fn council(&mut self) -> &mut MembershipRpc {
+    pub fn membership_rpc(&mut self) -> &mut MembershipRpc {
         &mut self.rpc
     }
 
@@ -755,7 +757,7 @@ impl Machine {
         self.gossip.offset_index(base);
         self.membership.index += base;
         self.quorum.index += base;
-        self.founding.index += base;
+        self.bootstrap_status.index += base;
     }
 
     /// Returns the current membership view.
@@ -769,8 +771,8 @@ impl Machine {
     }
 
     /// Returns the bootstrap status: the decision for the local server, and the cluster as this node knows it.
-    pub fn founding(&self) -> &Status {
-        &self.founding
+    pub fn bootstrap_status(&self) -> &Status {
+        &self.bootstrap_status
     }
 
     /// Returns this node's gossip identity, which changes with each restart or rejoin.
@@ -884,9 +886,9 @@ impl Machine {
 
     /// Confirms that the persistent state has been written to disk, and releases the output that was waiting for it.
     pub fn saved(&mut self, save: Save, now: Instant) {
-        let founding = self.epoch_state.mark_saved(save);
+        let record = self.epoch_state.mark_saved(save);
         self.refresh_tracker.mark_outdated();
-        self.bootstrap.saved(founding, now);
+        self.bootstrap.saved(record, now);
         self.finish_input(now);
     }
 
@@ -930,7 +932,7 @@ fn may_reap(member: &Member, cluster: Option<&Cluster>) -> bool {
     }
     match cluster {
         Some(cluster) => cluster.established && !cluster.has_voter(member.id),
-        None => !member.founding.may_vote && !member.founding.has_voted,
+        None => !member.bootstrap.may_vote && !member.bootstrap.has_voted,
     }
 }
 

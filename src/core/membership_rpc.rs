@@ -62,7 +62,7 @@ pub enum RpcDispatch {
     /// The message was handled.
     Here,
     /// The message carries the local server's membership status, which the caller must process.
-    Word(Box<AdmissionStatus>),
+    AdmissionStatus(Box<AdmissionStatus>),
 }
 
 /// The local state that is needed to answer membership RPC requests.
@@ -299,14 +299,14 @@ impl MembershipRpc {
             MembershipRpcMessage::AdmissionStatus(status) => {
                 // A status that does not list the server gives no permission to start it, and is always passed on.
                 if !status.is_listed {
-                    return RpcDispatch::Word(status);
+                    return RpcDispatch::AdmissionStatus(status);
                 }
 
                 // A status that lists the server permits it to start. It is dropped if the leader relied on this
                 // agent's report that the server has data, and that data may since have been lost.
                 let is_outdated = self.take_outdated_report(from, view.server);
                 if !is_outdated {
-                    return RpcDispatch::Word(status);
+                    return RpcDispatch::AdmissionStatus(status);
                 }
             }
             MembershipRpcMessage::ChangeRequest(request) => {

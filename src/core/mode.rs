@@ -33,7 +33,9 @@ impl VoterSource {
     ) -> Self {
         let mut members = counted_members(membership, bootstrap.cluster());
         match bootstrap.cluster() {
-            Some(cluster) if is_listed_by_server || cluster.founding.is_none() => Self::Server,
+            Some(cluster) if is_listed_by_server || cluster.initial_config.is_none() => {
+                Self::Server
+            }
             Some(_) => Self::Agents,
             None if members.any(|member| member.expect.is_some()) => Self::Expected,
             None => Self::None,
@@ -104,7 +106,7 @@ impl ServerSigns<'_> {
         };
 
         let only_reports_data = |member: &Member| {
-            let summary = &member.founding;
+            let summary = &member.bootstrap;
             let is_followed =
                 summary.server_up.is_some() || ReservedTag::Server.of(&member.tags).is_some();
             summary.attestation == Attestation::HoldsData && !is_followed
@@ -125,7 +127,7 @@ pub fn expects_cluster(member: &Member, bootstrap: &Status) -> bool {
 
 /// Returns true if the member's metadata shows any sign of a server.
 pub fn shows_server(member: &Member) -> bool {
-    let summary = &member.founding;
+    let summary = &member.bootstrap;
     summary.attestation != Attestation::Silent
         || summary.server_up.is_some()
         || summary.established
@@ -143,7 +145,7 @@ fn counted_members<'a>(
 }
 
 fn may_be_needed(member: &Member, cluster: Option<&Cluster>) -> bool {
-    let summary = &member.founding;
+    let summary = &member.bootstrap;
     let may_be_voter = match cluster {
         Some(cluster) => cluster
             .voters

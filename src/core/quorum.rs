@@ -255,7 +255,7 @@ impl Quorum {
             };
 
             let is_in_contact = agent.status.is_active() && !is_silent(agent);
-            if is_in_contact && agent.founding.server_up != Some(false) {
+            if is_in_contact && agent.bootstrap.server_up != Some(false) {
                 alive += 1;
                 continue;
             }
@@ -360,7 +360,7 @@ impl Quorum {
 
     /// Adds a note if the quorum rests on the agents alone, because no server reports to its agent.
     pub(crate) fn note_unreported_servers(&mut self, membership: &Membership) {
-        let is_unreported = |member: &Member| member.founding.attestation == Attestation::Silent;
+        let is_unreported = |member: &Member| member.bootstrap.attestation == Attestation::Silent;
         if self.has_quorum() && membership.active_servers().all(is_unreported) {
             let reason = "only the agents are counted, because no server reports to them";
             self.reasons.push(reason.to_owned());
@@ -468,7 +468,7 @@ mod tests {
             status,
             metadata: Metadata {
                 role,
-                founding: summary,
+                bootstrap: summary,
                 ..Metadata::placeholder(id(number))
             }
             .into(),
@@ -501,7 +501,7 @@ mod tests {
         )
     }
 
-    fn founding(voters: Option<usize>, established: bool) -> Status {
+    fn bootstrap_status(voters: Option<usize>, established: bool) -> Status {
         let voter = |number| Voter {
             id: Some(id(number)),
             ordinal: None,
@@ -513,7 +513,7 @@ mod tests {
             decision: Decision::Wait { reasons: vec![] },
             cluster: voters.map(|voters| Cluster {
                 id: [1; 16].into(),
-                founding: None,
+                initial_config: None,
                 voters: (0..voters).map(voter).collect(),
                 config_index: 1,
                 established,
@@ -523,18 +523,18 @@ mod tests {
             fault: None,
             remarks: vec![],
             offers: vec![],
-            words: vec![],
+            directives: vec![],
             holders: BTreeMap::new(),
             admits: None,
         }
     }
 
     fn established_with_voters(voters: usize) -> Status {
-        founding(Some(voters), true)
+        bootstrap_status(Some(voters), true)
     }
 
     fn before_bootstrap() -> Status {
-        founding(None, false)
+        bootstrap_status(None, false)
     }
 
     /// Returns every combination of conditions for `count` servers.
@@ -558,7 +558,7 @@ mod tests {
                     let voters = servers.len();
                     let bootstrap_expect = 2;
 
-                    let bootstrap_status = founding(Some(voters), established);
+                    let bootstrap_status = bootstrap_status(Some(voters), established);
                     let quorum = Quorum::assess(
                         &membership,
                         &bootstrap_status,

@@ -117,7 +117,7 @@ impl SharedState {
         let is_fresh = now.saturating_duration_since(*at) <= ttl;
 
         let author = agents.members.get(&verdict.author)?;
-        let can_observe = author.status.is_active() && author.founding.server_up != Some(false);
+        let can_observe = author.status.is_active() && author.bootstrap.server_up != Some(false);
         if is_fresh && can_observe {
             Some((verdict, *at))
         } else {

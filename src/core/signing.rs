@@ -27,7 +27,7 @@ const SIGNATURE_LEN: usize = 64;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Domain {
     /// A node's signed claim of its start time, its address and the metadata that it publishes.
-    Life,
+    Generation,
     /// The message with which a node announces that it is leaving.
     Goodbye,
     /// A bootstrap message addressed to one node.
@@ -35,7 +35,7 @@ pub enum Domain {
     /// The status that a node gossips about its local server, including its voter list.
     Report,
     /// An operator's command, such as `forget`, signed by the node that received it from the operator.
-    Word,
+    Directive,
     /// A node's declaration that its id will never be used again.
     Retirement,
     /// A node's Paxos vote that accepts a proposed initial cluster configuration.
@@ -49,11 +49,11 @@ pub enum Domain {
 impl Domain {
     const fn text(self) -> &'static str {
         match self {
-            Self::Life => "chronik-agent life 1",
+            Self::Generation => "chronik-agent life 1",
             Self::Goodbye => "chronik-agent goodbye 1",
             Self::Message => "chronik-agent message 1",
             Self::Report => "chronik-agent report 1",
-            Self::Word => "chronik-agent word 1",
+            Self::Directive => "chronik-agent word 1",
             Self::Retirement => "chronik-agent retirement 1",
             Self::Acceptance => "chronik-agent acceptance 1",
             Self::Challenge => "chronik-agent challenge 1",

@@ -107,7 +107,7 @@ pub struct SuccessionRecord {
 }
 
 /// The wire format. Its variant numbers set it apart from the messages of the membership RPC. The seats belong to the
-/// list in the same message, and agents before 0.9.0 skip them.
+/// list in the same message.
 #[derive(Debug, Encode, Decode)]
 enum Envelope {
     #[n(32)]
@@ -235,7 +235,7 @@ impl Succession {
         };
 
         // A ballot may have changed no more than the creator, or an address.
-        let founders = cluster.founding.iter().flat_map(InitialConfig::ids);
+        let founders = cluster.initial_config.iter().flat_map(InitialConfig::ids);
         let has_founders = seats.occupied().map(|seat| seat.holder).eq(founders);
         if has_founders && !self.is_restarted() {
             return None;
@@ -746,15 +746,15 @@ impl Succession {
         self.renewal = None;
         self.hosts = VoterHosts::default();
         self.current = None;
-        let Some(founding) = &cluster.founding else {
+        let Some(initial_config) = &cluster.initial_config else {
             return;
         };
 
         let stored = self
             .stored_record(cluster.id)
             .map(|record| record.state.clone());
-        let state =
-            stored.unwrap_or_else(|| DurableState::initial(self.me, founding.ids().collect()));
+        let state = stored
+            .unwrap_or_else(|| DurableState::initial(self.me, initial_config.ids().collect()));
         self.current = Some((cluster.id, Consensus::new(self.me, state)));
     }
 
@@ -786,11 +786,11 @@ impl Succession {
 
     /// Gives the list its seats, if it has come without them.
     fn derive_missing_seats(&mut self, view: &SuccessionView<'_>) {
-        if let Some(founding) = &view.cluster.founding
+        if let Some(initial_config) = &view.cluster.initial_config
             && let Some((_, consensus)) = &mut self.current
             && consensus.state().seats.is_none()
         {
-            let founders = founding.founders().iter();
+            let founders = initial_config.founders().iter();
             let seats = Seats::initial(founders.map(|founder| (founder.id, founder.addr.ip())));
             consensus.set_seats(seats);
         }
@@ -950,7 +950,7 @@ impl Succession {
         self.hold(replies);
     }
 
-    /// An agent before 0.9.0 proposes no seats.
+    /// A vote that was stored before 0.9.0 has no seats, and a later ballot may have to propose it again.
     fn agrees_to_seats(&self, proposer: NodeId, vote: &Vote, view: &SuccessionView<'_>) -> bool {
         match (&vote.seats, self.seating(view)) {
             (Some(seats), Some(seating)) => seating.agrees(proposer, &vote.voters, seats),

@@ -67,6 +67,7 @@ pub struct Members {
     /// The change index for long polling. It increases whenever the membership changes.
     pub index: u64,
     /// False while this agent is joining or cut off. Live members may then be missing, or listed as failed.
+    #[schemars(extend("default" = true))]
     pub complete: bool,
     /// The members, sorted by id.
     pub members: Vec<Member>,
@@ -289,7 +290,8 @@ pub struct Info {
     /// The gossip encryption status.
     pub encryption: keys::Encryption,
     /// A summary of the bootstrap state.
-    pub founding: BootstrapOverview,
+    #[serde(rename = "founding")]
+    pub bootstrap: BootstrapOverview,
     /// Counters since the agent started.
     pub counters: Counters,
 }
@@ -375,7 +377,7 @@ pub struct LeaveResponse {
 /// An error: an RFC 9457 problem document, `application/problem+json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Problem {
-    /// Always `about:blank`: the HTTP status code identifies the kind of error.
+    /// Always `about:empty`: the HTTP status code identifies the kind of error.
     #[serde(rename = "type")]
     pub kind: String,
     /// The reason phrase of the HTTP status code.

@@ -91,7 +91,7 @@ pub enum Command {
     },
     /// Exchange a request with other agents about the members of the server's cluster, such as adding or removing a
     /// voter.
-    Council(MembershipRpcCommand),
+    MembershipRpc(MembershipRpcCommand),
     /// A request caused by a configuration change.
     Configure(ConfigureCommand),
     /// An operator's command that resolves a split brain, in which several clusters have the same name. It either keeps
@@ -519,7 +519,7 @@ impl Handle {
     /// Fails if the agent has stopped, this node has no authority over the voter list, or the disk write fails.
     pub async fn recover(&self, cluster_id: ClusterId) -> Result<(), HandleError<ReportRefused>> {
         self.send_command(|reply| {
-            Command::Council(MembershipRpcCommand::Recover { cluster_id, reply })
+            Command::MembershipRpc(MembershipRpcCommand::Recover { cluster_id, reply })
         })
         .await?
     }

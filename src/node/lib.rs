@@ -40,7 +40,7 @@
 //!
 //! # Scope
 //!
-//! The items on this page are stable. All modules that it does not show are internal to `chronik-agent`, and may change
+//! What this page and the examples show keeps working in the next release. All modules that it does not show are internal to `chronik-agent`, and may change
 //! in any release.
 //!
 //! This crate must not know the commands, `exec` or `setup`. They run in other processes, and use the HTTP API.

@@ -431,10 +431,11 @@ mod tests {
     }
 
     fn lookup(hosts: &[u8], coverage: Coverage) -> Seeds {
-        let mut lookup = Seeds::default();
-        lookup.addrs = hosts.iter().copied().map(addr).collect();
-        lookup.coverage = coverage;
-        lookup
+        Seeds {
+            addrs: hosts.iter().copied().map(addr).collect(),
+            coverage,
+            ..Seeds::default()
+        }
     }
 
     #[test]

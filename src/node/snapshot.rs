@@ -50,7 +50,7 @@ impl LostVoters {
 
         let mut candidates = BTreeSet::new();
         for member in snapshot.membership.members.values() {
-            if member.founding.attestation != Attestation::Blank {
+            if member.bootstrap.attestation != Attestation::Empty {
                 continue;
             }
             let is_voter = cluster

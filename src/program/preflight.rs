@@ -161,7 +161,7 @@ fn may_depend_on_store(config: &Config, url: &StoreUrl, is_starting: bool) -> bo
 /// Returns the ids of the clusters that the state directory knows under the configured name.
 fn own_cluster_ids(config: &Config) -> BTreeSet<ClusterId> {
     match StateDir::peek(&config.state_dir) {
-        Some(node) => node.founding.cluster_ids(&config.cluster),
+        Some(node) => node.bootstrap.cluster_ids(&config.cluster),
         None => BTreeSet::new(),
     }
 }

@@ -134,10 +134,10 @@ pub fn second_cluster(membership: &Membership) -> Vec<&Member> {
 pub fn lost_successor<'a>(membership: &Membership, bootstrap: &'a Status) -> Option<&'a Cluster> {
     let cluster = bootstrap.cluster.as_ref()?;
     let has_replaced_cluster = bootstrap
-        .words
+        .directives
         .iter()
         .any(|directive| directive.replaced_cluster().is_some());
-    let is_made_by_recovery = cluster.founding.is_none() && has_replaced_cluster;
+    let is_made_by_recovery = cluster.initial_config.is_none() && has_replaced_cluster;
 
     let has_live_voter = membership.active().any(|agent| cluster.has_voter(agent.id));
     (is_made_by_recovery && !has_live_voter).then_some(cluster)
@@ -146,7 +146,7 @@ pub fn lost_successor<'a>(membership: &Membership, bootstrap: &'a Status) -> Opt
 /// Returns true if gossip shows that the local server's cluster has a successor, so that its writes would be lost.
 pub(crate) fn is_superseded(machine: &Machine) -> bool {
     let membership = machine.membership();
-    let status = machine.founding();
+    let status = machine.bootstrap_status();
     // The local data belongs to a cluster that a recovery has replaced with one under a new id.
     if status.replaced_data().is_some() {
         return true;
@@ -271,10 +271,10 @@ fn committed_index(member: &Member) -> Option<u64> {
 
 /// Returns true unless the agent says that its server is down.
 fn may_run(member: &Member) -> bool {
-    member.founding.server_up != Some(false)
+    member.bootstrap.server_up != Some(false)
 }
 
 /// A running server counts as having a leader until its agent announces a position, which it does without one.
 fn has_leader(member: &Member) -> bool {
-    member.founding.server_up == Some(true) && Position::of(member).is_none()
+    member.bootstrap.server_up == Some(true) && Position::of(member).is_none()
 }

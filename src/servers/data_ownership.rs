@@ -33,10 +33,10 @@ impl ClusterMatch {
             return Self::Open;
         };
         // `adopted` is the id that the server's cluster would get in an adoption. Only an adopted cluster has no
-        // `founding`. Its id need not derive from its servers' identifier, so a mismatch is left open.
+        // `initial_config`. Its id need not derive from its servers' identifier, so a mismatch is left open.
         let adopted = adopted(driver, name, identity);
 
-        let Some(initial_config) = &cluster.founding else {
+        let Some(initial_config) = &cluster.initial_config else {
             // A cluster that was adopted while its servers were stopped has an id that is not derived from their
             // identifier. They are checked like the servers of a bootstrapped cluster: they either have no identifier,
             // or were configured with the cluster id.

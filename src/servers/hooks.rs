@@ -292,12 +292,12 @@ impl Driver for Hooks {
     fn observe_agents(&self, cluster: Option<&Cluster>, agents: &Membership) {
         let forming = cluster
             .filter(|cluster| !cluster.established)
-            .and_then(|cluster| cluster.founding.clone());
+            .and_then(|cluster| cluster.initial_config.clone());
         self.forming.send_replace(forming);
 
         let running = agents
             .active()
-            .filter(|agent| agent.founding.server_up == Some(true))
+            .filter(|agent| agent.bootstrap.server_up == Some(true))
             .flat_map(|agent| agent.endpoints.values().cloned())
             .collect();
         self.running.send_replace(running);

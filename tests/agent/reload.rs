@@ -316,11 +316,11 @@ fn log_level_can_be_changed_at_runtime_and_restored() {
     agent.dir.file("agent.toml", "profile = 'wan'\n");
     let set_level = |level: &str| run(["config", "set", "--log-level", level, &agent.http_flag()]);
 
-    assert_eq!(set_level("info,chronik_node::http=trace").code, 0);
+    assert_eq!(set_level("info,chronik_agent::http=trace").code, 0);
     // The agent prints the most specific directive first.
     await_log_line(
         &agent,
-        "--log-level is chronik_node::http=trace,info, and was ",
+        "--log-level is chronik_agent::http=trace,info, and was ",
     );
 
     let wrong = set_level("loud");

@@ -1,4 +1,4 @@
-//! Checks that state directories of earlier releases load without loss, and that b04e171 can read the current ones.
+//! Checks that state directories of earlier releases load without loss, and that the last release can read the current ones.
 //!
 //! A fixture has no `home.json`: that file ties a directory to its inode, so the agent would treat the fixture as a
 //! clone.
@@ -63,7 +63,7 @@ fn released_state_loads_and_is_written_back_unchanged() {
             fixture.display()
         );
 
-        // Each start increases `epoch`, which proves that the file was rewritten. The bootstrap state (`founding`) and
+        // Each start increases `epoch`, which proves that the file was rewritten. The bootstrap state (`initial_config`) and
         // the format must be as before.
         let before = record_json(&files["node.json"]);
         let after = record_json(&written["node.json"]);

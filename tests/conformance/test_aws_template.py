@@ -1,7 +1,6 @@
 """deploy/aws/cluster.yaml. Its user data runs on test hosts, where stubs record the calls to `aws` and `systemctl`."""
 
 import hashlib
-import os
 import re
 import shutil
 import subprocess
@@ -13,8 +12,8 @@ import pytest
 from aws_double import GROUP, HOOK, LAUNCH_HOOK, REGION, TEMPLATE, etcd_group, require_aws, role_actions, serve_aws
 from cluster import documented
 from hosts import AGENT, REPO, consistently, eventually, shell
+from test_upgrade import released_agent
 
-RELEASE = os.environ.get("CHRONIK_AGENT_4ED6FEC8")
 BUCKET = "etcd-backups"
 BALANCER = "etcd-LoadB-1.elb.example.com"
 UNITS = {"agent": "/usr/local/lib/systemd/system/chronik-agent.service", "server": "/etc/systemd/system/etcd.service"}
@@ -280,26 +279,16 @@ def test_stack_bootstraps_once_and_recovers_from_a_volume(new_cluster):
 
 
 @pytest.mark.nightly
-@pytest.mark.skipif(not RELEASE, reason="NOT TESTED: set CHRONIK_AGENT_4ED6FEC8 to that release's binary")
 def test_update_with_the_previous_agent_and_then_this_one(new_cluster):
-    require_aws(RELEASE)
+    released = released_agent()
+    require_aws(released)
     with etcd_group(new_cluster) as group:
-        script = user_data(**tarballs(group.cluster, Path(RELEASE).resolve()))
+        script = user_data(**tarballs(group.cluster, released))
         for status, count in (("CREATE_IN_PROGRESS", 3), ("UPDATE_IN_PROGRESS", 2)):
             for host in boot(group, script, status, count):
-                eventually(lambda host=host: host.check("cat /var/log/calls").count("CONTINUE") == 2)
+                group.wait_in_service(host)
         (new,) = boot(group, user_data(**tarballs(group.cluster)), "UPDATE_IN_PROGRESS", 1)
         group.wait_in_service(new)
-
-
-@pytest.mark.nightly
-@pytest.mark.skipif(not RELEASE, reason="NOT TESTED: set CHRONIK_AGENT_4ED6FEC8 to that release's binary")
-def test_agent_without_backups_does_not_run_on_a_disposable_volume(new_cluster):
-    cluster = new_cluster("etcd")
-    host = cluster.add_host()
-    result = host.run(prepare(host, user_data(**tarballs(cluster, Path(RELEASE).resolve()), AutoRecover="true")))
-    assert not result.ok and "takes no backups" in result.text
-    assert "systemctl" not in host.check("cat /var/log/calls")
 
 
 @pytest.mark.nightly

@@ -1,18 +1,15 @@
 """The commands of a manual installation, on Debian hosts that run systemd."""
 
-import os
-import re
 import shutil
 
 import pytest
 from booted_host import BootedHost
 from cluster import documented
-from hosts import AGENT, REPO, eventually, shell
-from installation import CONFIG, KEY, build, follow, guide, install, on_each, start_agent
+from hosts import AGENT, REPO, eventually
+from installation import CONFIG, KEY, follow, guide, install, on_each, start_agent
 
 pytestmark = pytest.mark.nightly
 
-OLD_AGENT = os.environ.get("CHRONIK_AGENT_4ED6FEC8")
 NOBODY = "runuser -u nobody --"
 
 
@@ -163,42 +160,3 @@ def test_exec_as_the_servers_parent(package, new_cluster):
     host.write("/etc/systemd/system/etcd.service.d/bad.conf", "[Service]\nRestart=no\nEnvironment=ETCD_MAX_WALS=x\n")
     assert not host.run("systemctl daemon-reload && systemctl restart etcd").ok
     assert unit("ExecMainStatus") == str(host.run("ETCD_MAX_WALS=x etcd").returncode)
-
-
-@pytest.mark.skipif(not OLD_AGENT, reason="NOT TESTED: set CHRONIK_AGENT_4ED6FEC8 to the binary of that release")
-def test_upgrade_changes_nothing_until_the_advice_is_followed(package, new_cluster, tmp_path):
-    shell(f"git -C {REPO} archive 4ed6fec8 deploy docs/how-to CHANGELOG.md | tar -x -C {tmp_path}")
-    old = build(tmp_path, OLD_AGENT, tmp_path)
-    cluster = new_cluster("etcd")
-    unedited, *edited = hosts = [BootedHost(cluster) for _ in range(3)]
-    on_each(hosts, lambda host: (install(host, old), follow(host, "## etcd")))
-    on_each(edited, start_agent)
-    # dpkg would replace the file of a host that is configured through the environment.
-    follow(unedited, "Create the gossip key")
-    unedited.path(KEY).write_text(cluster.key)
-    settings = ("SERVER=etcd", "RETRY_JOIN=host-2,host-3", f"ENCRYPT_KEY_FILE={KEY}")
-    drop_in = "[Service]\n" + "".join(f"Environment=CHRONIK_AGENT_{setting}\n" for setting in settings)
-    unedited.write("/etc/systemd/system/chronik-agent.service.d/settings.conf", drop_in)
-    follow(unedited, "Then start the agent")
-    # That release bootstraps beside Debian's data.
-    on_each(hosts, lambda host: follow(host, "Replace its unit"))
-    cluster.wait_for_voters()
-    writer = cluster.start_writer()
-
-    for host in hosts:
-        state = f"cat {CONFIG}; systemctl show --property MainPID etcd"
-        before = host.check(state)
-        install(host, package)
-        assert host.check(state) == before
-        wait_for_status(host, "HEALTHY", "any user on this host")
-        host.check(f"{NOBODY} chronik-agent config reload")
-    for host in hosts:
-        setting, command = re.findall("`(.*?)`", host.problems()["api_unrestricted"]["fix"])
-        host.write(CONFIG, f"{setting}\n{host.path(CONFIG).read_text()}")
-        host.check(command)
-        eventually(lambda host=host: "api_unrestricted" not in host.problems())
-        assert_restricted(host)
-        host.check("systemctl restart etcd && test -d /var/lib/etcd/default/member")
-        cluster.wait_for_voters()
-    writer.verify()
-    unedited.check(f"systemctl disable --now etcd && apt purge chronik-agent && test ! -e {CONFIG}")

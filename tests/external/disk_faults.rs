@@ -327,7 +327,7 @@ fn reset_takes_effect_only_if_it_is_written() {
     let record = fs::read_to_string(state_dir(&faulty).join("node.json")).unwrap();
     let (_checksum_line, json) = record.split_once('\n').unwrap();
     let record: NodeRecord = serde_json::from_str(json).unwrap();
-    assert_eq!(record.founding.node_id().to_string(), new_id);
+    assert_eq!(record.bootstrap.node_id().to_string(), new_id);
 }
 
 /// Each step reports the voter list with the next config index, from 1 to 5. The agent must store a report before it

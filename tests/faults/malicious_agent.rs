@@ -87,21 +87,21 @@ fn start_attacker(
     report: &Report,
 ) -> AgentProcess {
     let reports = [(attacker_id(), signed("chronik-agent report 1", report))].into();
-    let blank = BootstrapRecord::blank(NodeKey::new(&Zeroizing::new(SECRET)));
+    let empty = BootstrapRecord::empty(NodeKey::new(&Zeroizing::new(SECRET)));
     let state = ReplicatedState {
-        foundings: certificates,
+        initial_configs: certificates,
         reports,
         ..ReplicatedState::default()
     };
     let record = BootstrapRecord {
         cluster_name: Some(name()),
-        knowledge: state,
-        ..blank
+        replicated_state: state,
+        ..empty
     };
     let dir = StateDir::open(&slot.dir.0.join("state")).unwrap();
     dir.keep_node(&NodeRecord {
         epoch: Epoch(1),
-        founding: record,
+        bootstrap: record,
     })
     .unwrap();
     drop(dir);

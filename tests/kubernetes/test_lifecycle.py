@@ -165,9 +165,7 @@ def test_upgrade_from_handwritten_manifest(etcd, tmp_path):
     old = attempt("git", "show", "b04e171:deploy/kubernetes/etcd.yaml")
     if old.returncode:
         pytest.skip("NOT TESTED: this clone does not have the release b04e171")
-    agent = Path(
-        shutil.copy(os.environ.get("CHRONIK_AGENT_B04E171", os.environ["CHRONIK_AGENT"]), tmp_path / "chronik-agent")
-    )
+    agent = Path(shutil.copy(os.environ["CHRONIK_AGENT"], tmp_path / "chronik-agent"))
     images.load_agent("localhost/chronik-agent:0.1.0", agent)
     programs = [agent, images.server_binary("etcd")]
     images.load_server("localhost/etcd-beside-agent:v3.5.17", programs, ["/usr/local/bin/chronik-agent", "exec"])

@@ -14,7 +14,7 @@ pytestmark = pytest.mark.nightly
 
 @pytest.fixture(scope="module")
 def old_chart(workers, released_chart):
-    agent = Path(os.environ.get("CHRONIK_AGENT_4ED6FEC8", os.environ["CHRONIK_AGENT"]))
+    agent = Path(os.environ["CHRONIK_AGENT"])
     images.load_agent(images.image_in(f"{released_chart}/values.yaml", "chronik-agent"), agent)
     images.load_etcd(images.image_in(f"{released_chart}/presets/etcd.yaml", "etcd"))
     return released_chart

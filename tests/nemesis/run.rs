@@ -198,8 +198,8 @@ impl<'a> NemesisRun<'a> {
                 self.nodes[host].supervise(at, self.schedule.has_drivers() || !(is_empty && joins));
             for mut what in seen {
                 if let HistoryEventKind::Started(start) = &mut what {
-                    let is_lately = |blank_at: &Option<u64>| {
-                        blank_at.is_some_and(|blank| blank + MAX_OBSERVATION_AGE_MS > at)
+                    let is_lately = |empty_at: &Option<u64>| {
+                        empty_at.is_some_and(|empty| empty + MAX_OBSERVATION_AGE_MS > at)
                     };
                     start.all_were_empty = self.empty_at.iter().all(is_lately);
                 }

@@ -426,7 +426,7 @@ impl Simulation {
                 Event::SaveEpoch(epoch) => host.disk.as_mut().unwrap().epoch = *epoch,
                 Event::Left => left = true,
                 Event::ChangeKeys(change) => gossip.change_keys(change),
-                Event::Founding(..)
+                Event::BootstrapMessage(..)
                 | Event::JoinEnded(..)
                 | Event::KeysAnswered(..)
                 | Event::DuplicateId { .. }

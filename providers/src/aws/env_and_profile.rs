@@ -19,7 +19,7 @@ const DEFAULT_PROFILE: &str = "default";
     clippy::disallowed_methods,
     reason = "standard AWS variables, not agent settings"
 )]
-fn is_blank(name: &str) -> bool {
+fn is_empty(name: &str) -> bool {
     std::env::var(name).is_ok_and(|value| value.trim().is_empty())
 }
 
@@ -159,7 +159,7 @@ enum SharedFile {
 
 impl SharedFile {
     fn find(variable: &str, name: &str) -> Self {
-        if !is_blank(variable) {
+        if !is_empty(variable) {
             return Self::Default;
         }
         existing_home_file(name).map_or(Self::Missing, Self::At)

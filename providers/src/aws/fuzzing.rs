@@ -90,5 +90,5 @@ pub(crate) fn poll_with_responses(data: &[u8]) -> Result<Seeds, DiscoverError> {
         &AwsEndpointInfo::default(),
         &mut super::copy_tags::TagCollector::default(),
     ));
-    super::into_discover_result(seeds).map(|lookup| lookup.seeds)
+    super::into_discover_result(seeds)
 }

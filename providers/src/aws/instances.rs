@@ -473,7 +473,7 @@ mod tests {
             listing.add(instance, addr_type);
         }
 
-        let seeds = listing.into_seeds(addr_type, 7946).seeds;
+        let seeds = listing.into_seeds(addr_type, 7946);
         (
             seeds.addrs.iter().map(ToString::to_string).collect(),
             seeds.warnings,
@@ -527,7 +527,7 @@ mod tests {
         let mut listing = Ec2InstanceListing::default();
         listing.add(&known.build(), AddrType::PrivateV4);
         listing.add(&bare.build(), AddrType::PrivateV4);
-        let seeds = listing.into_seeds(AddrType::PrivateV4, port).seeds;
+        let seeds = listing.into_seeds(AddrType::PrivateV4, port);
 
         let zone = Some("eu-central-1a".to_owned());
         let known = InstanceInfo {

@@ -24,7 +24,7 @@ use crate::{
     discover::Presence,
     expand_path::expand_path,
     registration::Registration,
-    seeds::{Coverage, FailureKind, Seeds},
+    seeds::{Coverage, FailureKind},
     spec::{
         error::SpecError,
         keys::{Keys, Schema},

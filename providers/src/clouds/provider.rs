@@ -15,7 +15,6 @@ use super::{
 };
 use crate::{
     discover::{Cadence, Discover, InstanceState, ListKind, Presence},
-    failure::Failure,
     registration::Source,
     seeds::{DiscoverError, FailureKind, Seeds},
     spec::{REDACTED, error::SpecError, keys::Keys},

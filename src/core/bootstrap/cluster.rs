@@ -29,7 +29,8 @@ pub struct Cluster {
     /// The initial configuration; `None` if the cluster existed before its agents and is known only because its servers
     /// have named it.
     #[n(1)]
-    pub founding: Option<InitialConfig>,
+    #[serde(rename = "founding")]
+    pub initial_config: Option<InitialConfig>,
     /// The current voters. These are the initial cluster members until a server reports a voter list.
     #[n(2)]
     pub voters: Vec<Voter>,
@@ -129,7 +130,7 @@ impl Cluster {
             .collect();
         Self {
             id: initial_config.id(),
-            founding: Some(initial_config),
+            initial_config: Some(initial_config),
             voters,
             config_index: 0,
             established: false,
@@ -138,7 +139,7 @@ impl Cluster {
 
     /// Returns true if the node `id` is one of the initial cluster members.
     pub fn has_founder(&self, id: NodeId) -> bool {
-        self.founding
+        self.initial_config
             .as_ref()
             .is_some_and(|initial_config| initial_config.founder(id).is_some())
     }
@@ -158,7 +159,7 @@ impl Cluster {
     pub(super) fn reported(id: ClusterId) -> Self {
         Self {
             id,
-            founding: None,
+            initial_config: None,
             voters: Vec::new(),
             config_index: 0,
             established: true,

@@ -33,7 +33,7 @@ pub struct Config {
     pub seed_gate: SeedGate,
     /// Whether operator commands such as `forget` apply only at the agent that received them, or at all agents.
     /// Commands issued at other nodes are trusted only if gossip is encrypted.
-    pub words: DirectiveScope,
+    pub directive_scope: DirectiveScope,
     /// The timeouts and backoff for ballots.
     pub timing: BallotTiming,
 }

@@ -256,8 +256,8 @@ impl DecisionContext<'_> {
     fn pending_override_reason(&self) -> Option<Reason> {
         let Self { saved, inputs, .. } = self;
         let initial_config = saved.pending_override()?;
-        let proposal = override_proposal::list_proposals(&saved.knowledge)
-            .find(|proposal| proposal.founding == *initial_config)?;
+        let proposal = override_proposal::list_proposals(&saved.replicated_state)
+            .find(|proposal| proposal.initial_config == *initial_config)?;
 
         let mut missing = Vec::new();
         for (id, reply) in &proposal.missing {
@@ -365,7 +365,7 @@ impl DecisionContext<'_> {
     /// Returns true if the cluster `id` was given up by an operator directive, or by the override that created
     /// `selected`.
     fn is_given_up(&self, id: ClusterId, selected: &Cluster) -> bool {
-        let initial_config = selected.founding.as_ref();
+        let initial_config = selected.initial_config.as_ref();
         let is_overridden =
             initial_config.is_some_and(|initial_config| initial_config.replaces(id));
         is_overridden || self.active.directives.retired_clusters.contains(&id)
@@ -431,7 +431,7 @@ impl DecisionContext<'_> {
             return None;
         }
 
-        for (reporter, report) in &self.saved.knowledge.reports {
+        for (reporter, report) in &self.saved.replicated_state.reports {
             let Some(claim) = &report.holds else {
                 continue;
             };
@@ -770,7 +770,7 @@ impl DecisionContext<'_> {
             Some(status) if status.is_listed => status.members.clone(),
             Some(_) | None => Vec::new(),
         };
-        let founders = cluster.founding.as_ref().map(InitialConfig::founders);
+        let founders = cluster.initial_config.as_ref().map(InitialConfig::founders);
         let role = self.local_role(cluster, &voters, &members);
 
         Group {
@@ -822,7 +822,7 @@ impl DecisionContext<'_> {
         let mut ordinal = as_voter.or(as_member).and_then(|entry| entry.ordinal);
         let is_removed = cluster.established && as_voter.is_none();
         if ordinal.is_none() && !is_removed {
-            ordinal = as_founder.and_then(|id| cluster.founding.as_ref()?.ordinal(id));
+            ordinal = as_founder.and_then(|id| cluster.initial_config.as_ref()?.ordinal(id));
         }
 
         LocalServerRole {

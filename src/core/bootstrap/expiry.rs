@@ -72,7 +72,7 @@ impl Expiry {
         inputs: &DecisionInputs,
         now: Instant,
     ) -> Option<ReplicatedState> {
-        let state = &record.knowledge;
+        let state = &record.replicated_state;
         let current = CurrentCluster::select(record, inputs);
         let superseded = superseded::reporters(record, inputs, current.as_ref());
         self.update_recency(state, current.as_ref(), &superseded, now);
@@ -138,7 +138,7 @@ impl Expiry {
 
     fn remember(&mut self, expired: &BTreeSet<EntryId>, record: &BootstrapRecord) {
         // After a change, such as a withdrawn voter list, an expired entry may be needed again.
-        let digest = self.digest(&record.knowledge, record.words);
+        let digest = self.digest(&record.replicated_state, record.directive_scope);
         if digest != self.digest || self.expired.len() >= MAX_REMEMBERED {
             self.expired.clear();
         }

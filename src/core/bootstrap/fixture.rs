@@ -138,7 +138,7 @@ pub(super) fn config(server: usize) -> Config {
         admission: BootstrapPolicy::Found,
         entry: ServerJoinMethod::Free,
         seed_gate: SeedGate::Patient,
-        words: DirectiveScope::Everywhere,
+        directive_scope: DirectiveScope::Everywhere,
         timing: BallotTiming::LAN,
     }
 }
@@ -156,8 +156,8 @@ pub(super) fn sample_config() -> InitialConfig {
 pub(super) fn start_agent(server: usize, state: ReplicatedState) -> (Bootstrap, Instant) {
     let record = BootstrapRecord {
         cluster_name: Some(name()),
-        knowledge: state,
-        ..BootstrapRecord::blank(key(server))
+        replicated_state: state,
+        ..BootstrapRecord::empty(key(server))
     };
     #[expect(
         clippy::disallowed_methods,
@@ -190,6 +190,6 @@ pub(super) fn peer_entry(server: usize) -> PeerViewEntry {
         named: None,
         cluster_id: None,
         attestation: Attestation::Silent,
-        knowledge: None,
+        replicated_state: None,
     }
 }

@@ -29,7 +29,7 @@ pub(super) fn correctable_list<'a>(
     let in_use = active.voter_list_in_use(cluster_id, &|id| inputs.is_alive(id))?;
 
     // A removed server may still take itself for the leader, or for a follower.
-    let is_voter = in_use.has_voter(me) && !record.knowledge.is_gone(me);
+    let is_voter = in_use.has_voter(me) && !record.replicated_state.is_gone(me);
     let can_be_outranked = !in_use.index.is_given;
     // A follower may lag, so it reports only if the leader's agent cannot.
     let defers_to_leader = leader != me && in_use.has_voter(leader);

@@ -69,10 +69,10 @@ pub enum Body {
     Look(#[n(0)] EmptyDataProbe),
     /// Answers a peer's check for data (`Look`): the sender's server has no data and is waiting to start.
     #[n(9)]
-    Blank(#[n(0)] EmptyDataProbe),
+    Empty(#[n(0)] EmptyDataProbe),
     /// Response to `Look`: the server has data, is not waiting, or is in an unknown state.
     #[n(10)]
-    NotBlank(#[n(0)] EmptyDataProbe),
+    NotEmpty(#[n(0)] EmptyDataProbe),
     /// Requests the receiver's replicated state. The response must echo the random number, which only the receiver
     /// learns.
     #[n(11)]
@@ -99,7 +99,7 @@ pub struct ReplicatedStateResponse {
     /// The sender's copy of the bootstrap state that agents replicate: initial configurations, voter lists and operator
     /// commands.
     #[n(1)]
-    pub knowledge: ReplicatedState,
+    pub replicated_state: ReplicatedState,
 }
 
 /// The payload of requests and responses in the check that no initial cluster member's server has data.
@@ -161,7 +161,7 @@ pub struct AcceptedBefore {
     pub ballot: Ballot,
     /// The accepted configuration.
     #[n(1)]
-    pub founding: InitialConfig,
+    pub initial_config: InitialConfig,
 }
 
 /// The request of Paxos phase 2.
@@ -176,7 +176,7 @@ pub struct Accept {
     pub terms: FounderExpectation,
     /// The proposed initial configuration. A ballot never proposes more than one.
     #[n(2)]
-    pub founding: InitialConfig,
+    pub initial_config: InitialConfig,
     /// The servers that the proposer counts as possible participants.
     #[n(3)]
     pub counted: Electorate,

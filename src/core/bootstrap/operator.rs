@@ -152,7 +152,7 @@ fn evaluate_trusted_override(
     // The override must name every other cluster that this node knows, or it could cause a split brain.
     let active = record.active_clusters();
     let accepted = override_proposal::accepted_overrides(
-        &record.knowledge,
+        &record.replicated_state,
         record.node_id(),
         &active.directives,
     );
@@ -220,7 +220,7 @@ pub(super) fn build_override(
     server: LocalServerDataState,
 ) -> Result<Certificate, OverrideRefused> {
     let cluster_name = record.cluster_name.as_ref().ok_or(OverrideRefused::Fault)?;
-    let certificates = &record.knowledge.foundings;
+    let certificates = &record.replicated_state.initial_configs;
     if founders.is_empty() {
         return Err(OverrideRefused::Nobody);
     }
@@ -290,9 +290,9 @@ fn find_identical_override<'a>(
     forced: bool,
     server: LocalServerDataState,
 ) -> Option<&'a Certificate> {
-    let state = &record.knowledge;
+    let state = &record.replicated_state;
     state
-        .foundings
+        .initial_configs
         .values()
         .filter(|other| other.founders() == entries)
         .filter(|other| {
@@ -309,7 +309,7 @@ fn find_identical_override<'a>(
 fn next_ballot(record: &BootstrapRecord, seen: u64) -> Ballot {
     let promised = record.promised.map_or(0, |promised| promised.round);
     let mut highest = seen.max(promised);
-    for certificate in record.knowledge.foundings.values() {
+    for certificate in record.replicated_state.initial_configs.values() {
         highest = highest.max(certificate.ballot().round);
     }
 

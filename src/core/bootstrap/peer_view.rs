@@ -201,7 +201,7 @@ pub struct PeerViewEntry {
     pub attestation: Attestation,
     /// Hash of the peer's copy of the replicated bootstrap state, used to detect differences; `None` if that state is
     /// empty.
-    pub knowledge: Option<u64>,
+    pub replicated_state: Option<u64>,
 }
 
 /// The liveness of a peer, and whether this node has heard from it directly.
@@ -221,7 +221,7 @@ pub enum Attestation {
     /// The server has not yet told its agent whether it has data.
     Silent,
     /// The server has no data.
-    Blank,
+    Empty,
     /// The server has data.
     HoldsData,
 }

@@ -194,7 +194,7 @@ impl KnownAgent<'_> {
         let mut voter = listed_voter(*id, cluster);
         voter.name = Some(VoterName(name.clone()));
         if voter.ordinal.is_none()
-            && let Some(initial_config) = &cluster.founding
+            && let Some(initial_config) = &cluster.initial_config
         {
             voter.ordinal = initial_config.ordinal(*id);
         }
@@ -233,7 +233,7 @@ fn voter_with_ordinal(ordinal: u16, cluster: &Cluster, known: &[KnownAgent<'_>])
     }
 
     let position = usize::from(ordinal).checked_sub(1)?;
-    let founder = cluster.founding.as_ref()?.founders().get(position)?;
+    let founder = cluster.initial_config.as_ref()?.founders().get(position)?;
     known_voter(founder.id, cluster, known)
 }
 
@@ -332,7 +332,7 @@ impl VoterReport {
         let is_endpoint_listed = !listed_at_endpoint.is_empty();
         // A listed voter without an id is a candidate only in a cluster that is older than its agents, where it may
         // have run without one. In any other cluster, the later groups look for its agent.
-        listed_at_endpoint.retain(|voter| voter.id.is_some() || cluster.founding.is_none());
+        listed_at_endpoint.retain(|voter| voter.id.is_some() || cluster.initial_config.is_none());
 
         // Several candidates in this last group are not an ambiguity, so the first is taken. The group is reached only
         // if all have departed. Whichever becomes the voter, a later server without data at this endpoint is not that

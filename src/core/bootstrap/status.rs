@@ -35,7 +35,7 @@ pub struct Status {
     /// The manual bootstrap commands that are in effect: those that choose which cluster to keep after a split brain,
     /// and those that declare a node or address permanently gone. A declaration is omitted if its node or address is
     /// responding again.
-    pub words: Vec<DirectiveSummary>,
+    pub directives: Vec<DirectiveSummary>,
     /// Maps the id of each server that holds data of the cluster to the node id of that server's agent.
     pub holders: BTreeMap<ServerId, NodeId>,
     /// The agent that runs beside the cluster's leader, if it has recently told this agent whether the local server has
@@ -66,7 +66,7 @@ impl Status {
     /// abandoned does not count: its servers keep running, so that their data can be copied.
     pub fn replaced_data(&self) -> Option<ClusterId> {
         let mut replaced = self
-            .words
+            .directives
             .iter()
             .filter_map(DirectiveSummary::replaced_cluster);
         replaced.find(|id| {

@@ -78,7 +78,7 @@ fn config_without_expect() -> Config {
 
 fn without_gossip_key(config: Config) -> Config {
     Config {
-        words: DirectiveScope::Here,
+        directive_scope: DirectiveScope::Here,
         ..config
     }
 }
@@ -140,7 +140,7 @@ fn founded_in(Round(round): Round, founders: impl IntoIterator<Item = usize>) ->
 fn config_push(initial_config: &InitialConfig) -> Body {
     let certificates = [(initial_config.id(), certify(initial_config))].into();
     Body::Known(Box::new(ReplicatedState {
-        foundings: certificates,
+        initial_configs: certificates,
         ..ReplicatedState::default()
     }))
 }
@@ -162,7 +162,7 @@ fn config_push_signed_by(initial_config: &InitialConfig, servers: [usize; 3]) ->
     )]
     .into();
     Body::Known(Box::new(ReplicatedState {
-        foundings: certificates,
+        initial_configs: certificates,
         ..ReplicatedState::default()
     }))
 }
@@ -312,7 +312,7 @@ fn cluster_report(
 
 impl Host {
     fn new(config: Config) -> Self {
-        Self::restarted(config, BootstrapRecord::blank(key(LOCAL)))
+        Self::restarted(config, BootstrapRecord::empty(key(LOCAL)))
     }
 
     fn restarted(config: Config, disk: BootstrapRecord) -> Self {
@@ -377,7 +377,7 @@ impl Host {
             (Body::Known(state), Some(number)) => {
                 let response = ReplicatedStateResponse {
                     number,
-                    knowledge: (**state).clone(),
+                    replicated_state: (**state).clone(),
                 };
                 self.receive(from, Body::Answer(Box::new(response)))
             }
@@ -396,7 +396,7 @@ impl Host {
             PEER_B,
             Body::Answer(Box::new(ReplicatedStateResponse {
                 number,
-                knowledge: ReplicatedState::default(),
+                replicated_state: ReplicatedState::default(),
             })),
         );
     }
@@ -462,7 +462,7 @@ fn first_prepare_ballot(sent: &[(NodeId, Body)]) -> Ballot {
 fn promise(server: usize, ballot: Ballot, accepted: Option<(Ballot, &InitialConfig)>) -> Body {
     let accepted = accepted.map(|(ballot, initial_config)| AcceptedBefore {
         ballot,
-        founding: initial_config.clone(),
+        initial_config: initial_config.clone(),
     });
     Body::Promise(Box::new(Promise {
         ballot,
@@ -486,12 +486,12 @@ fn accept_requests(sent: &[(NodeId, Body)]) -> Vec<(NodeId, InitialConfig)> {
         let Body::Accept(accept) = body else {
             return None;
         };
-        Some((*to, accept.founding.clone()))
+        Some((*to, accept.initial_config.clone()))
     };
     sent.iter().filter_map(accept).collect()
 }
 
 /// Returns a message that announces the host's entire replicated state.
 fn full_state_push(host: &Host) -> Body {
-    Body::Known(Box::new(host.disk.knowledge.clone()))
+    Body::Known(Box::new(host.disk.replicated_state.clone()))
 }

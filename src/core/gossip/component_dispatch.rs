@@ -235,7 +235,7 @@ impl GossipComponents {
             }
             FocaOutput::Renewed(me) => {
                 tracing::info!(
-                    bump = me.bump(),
+                    rejoins = me.rejoins(),
                     "peers declared this agent failed; it is rejoining the gossip pool"
                 );
                 // This node was isolated or paused, so discard its failure declarations by restarting the engine.
@@ -715,7 +715,7 @@ impl GossipComponents {
 
     /// Stores a gossiped metadata record if it is new, and adds its owner as a member.
     fn handle_metadata(&mut self, owner: &Peer, record: Arc<Record>, out: &mut Vec<Action>) {
-        let proof = record.life();
+        let proof = record.generation();
         if self.local_key.is_from_other_process(&proof.claimed()) {
             out.push(Action::HandleForeignGeneration(*proof));
         } else if self.wants_record(owner.id, record.stamp()) {
@@ -864,8 +864,8 @@ impl GossipComponents {
             return true;
         }
 
-        let has_health_changed = old.founding.server_up != new.founding.server_up;
-        let has_established_server_changed_tags = new.founding.established && old.tags != new.tags;
+        let has_health_changed = old.bootstrap.server_up != new.bootstrap.server_up;
+        let has_established_server_changed_tags = new.bootstrap.established && old.tags != new.tags;
         !has_health_changed && !has_established_server_changed_tags
     }
 
@@ -979,7 +979,7 @@ impl GossipComponents {
             self.actions.push_front(sync);
         }
 
-        if before.founding.cluster_id.is_none() && metadata.founding.cluster_id.is_some() {
+        if before.bootstrap.cluster_id.is_none() && metadata.bootstrap.cluster_id.is_some() {
             self.send_record_to_seed();
         }
 

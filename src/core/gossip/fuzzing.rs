@@ -190,7 +190,7 @@ fn own_metadata() -> Metadata {
         expect: None,
         endpoints: Endpoints::new(),
         tags: Tags::new(),
-        founding: BootstrapSummary::default(),
+        bootstrap: BootstrapSummary::default(),
     }
 }
 
@@ -214,8 +214,8 @@ fn peer(u: &mut Unstructured<'_>) -> Result<Peer> {
         Epoch::LAST.0 - 1,
         Epoch::LAST.0,
     ])?;
-    let bump = *u.choose(&[0, 0, 0, 0, 0, 1, 2, u16::MAX - 1, u16::MAX])?;
-    Ok(Peer::new(id(number), addr(at), Epoch(epoch), bump))
+    let rejoins = *u.choose(&[0, 0, 0, 0, 0, 1, 2, u16::MAX - 1, u16::MAX])?;
+    Ok(Peer::new(id(number), addr(at), Epoch(epoch), rejoins))
 }
 
 fn member(u: &mut Unstructured<'_>) -> Result<MemberState> {
@@ -290,7 +290,7 @@ fn item(u: &mut Unstructured<'_>) -> Result<Vec<u8>> {
         0 => {
             let record = record(u)?;
             let owner = if u.ratio(7, 8)? {
-                record.life().peer()
+                record.generation().peer()
             } else {
                 peer(u)?
             };
@@ -315,7 +315,7 @@ fn item(u: &mut Unstructured<'_>) -> Result<Vec<u8>> {
         5 => Rumour::Nack(u.arbitrary()?),
         6 => {
             let record = record(u)?;
-            Rumour::Announced(record.life().peer(), (*record.life()).into())
+            Rumour::Announced(record.generation().peer(), (*record.generation()).into())
         }
         7 => return Ok([&[8], &u.arbitrary::<[u8; 12]>()?[..]].concat()),
         _ => return raw(u),
@@ -483,8 +483,11 @@ impl GossipUnderTest {
                         arbitrary_list(u, 6, |u| Ok(id(u.int_in_range(1..=6)?)))?,
                         u.int_in_range(0..=6)?,
                     );
-                    self.gossip
-                        .send_founding(id(u.int_in_range(1..=6)?), raw(u)?, self.now);
+                    self.gossip.send_bootstrap_message(
+                        id(u.int_in_range(1..=6)?),
+                        raw(u)?,
+                        self.now,
+                    );
                 }
             },
             _ => {
@@ -647,7 +650,7 @@ impl GossipUnderTest {
         let record = own
             .record(addr(200), stamp, own_metadata())
             .expect("the metadata is within the size limit");
-        let new_peer = record.life().peer();
+        let new_peer = record.generation().peer();
         let request = cbor::write(&Request::SyncDigest(0, None, None));
         let request = wire::seal(&cluster(), Kind::Request, &request);
         let reply = self

@@ -469,7 +469,7 @@ impl MemberTable {
     pub(super) fn is_proven(&self, peer: &Peer) -> bool {
         self.records
             .get(&peer.id)
-            .is_some_and(|record| record.life().proves(peer))
+            .is_some_and(|record| record.generation().proves(peer))
             || self
                 .proofs
                 .get(&peer.id)
@@ -488,7 +488,7 @@ impl MemberTable {
             Some(record) => record.is_outdated(),
             None => self
                 .record(&peer.id)
-                .is_some_and(|record| record.life().proves(peer) && record.is_outdated()),
+                .is_some_and(|record| record.generation().proves(peer) && record.is_outdated()),
         }
     }
 

@@ -77,7 +77,7 @@ pub enum Event {
     /// A `join` has finished. Lists each address, with its error if the dial failed.
     JoinEnded(JoinId, Vec<(SocketAddr, Option<String>)>),
     /// A bootstrap message has arrived from the given node.
-    Founding(NodeId, Vec<u8>),
+    BootstrapMessage(NodeId, Vec<u8>),
     /// This node or an authenticated member requests this keyring change, which the caller should apply.
     ChangeKeys(KeyChange),
     /// A keyring request has finished. Holds every member's response or error.

@@ -88,7 +88,7 @@ impl Evaluation<'_> {
 
     /// Returns true for a member that has no vote and no server, and announces nothing that this node does not know.
     fn is_bystander(&self, member: &Member) -> bool {
-        let summary = &member.founding;
+        let summary = &member.bootstrap;
         let cluster_id = self.bootstrap.cluster().map(|cluster| cluster.id);
 
         // A member whose metadata is missing looks like an observer that may vote.
@@ -104,7 +104,8 @@ impl Evaluation<'_> {
         }
 
         let has_news = (summary.cluster_id.is_some() && summary.cluster_id != cluster_id)
-            || (summary.knowledge.is_some() && summary.knowledge != self.bootstrap.knowledge())
+            || (summary.replicated_state.is_some()
+                && summary.replicated_state != self.bootstrap.replicated_state())
             || VOTER_TAGS.iter().any(|tag| tag.of(&member.tags).is_some());
         !has_news
             && !self
@@ -140,7 +141,7 @@ impl Evaluation<'_> {
 /// Returns true if two versions of a member differ in nothing that an evaluation reads.
 fn is_equivalent(before: &Member, after: &Member) -> bool {
     let liveness = |member: &Member| (member.addr, member.epoch, member.status, member.since);
-    let settings = |member: &Member| (member.role, member.expect, member.founding);
+    let settings = |member: &Member| (member.role, member.expect, member.bootstrap);
 
     liveness(before) == liveness(after)
         && settings(before) == settings(after)

@@ -34,7 +34,7 @@ impl FollowerSummary {
     /// Returns the summary to announce, given the `actual` one and the one that is `announced` now.
     ///
     /// A server always announces its cluster. An observer does so unless a live server does, because it may be the only
-    /// evidence that a cluster exists. Either announces its digest (`knowledge`) if no other live server has had the
+    /// evidence that a cluster exists. Either announces its digest (`replicated_state`) if no other live server has had the
     /// same for `DIVERGENCE_TIMEOUT`.
     pub(super) fn select(
         &mut self,
@@ -44,11 +44,12 @@ impl FollowerSummary {
         now: Instant,
     ) -> BootstrapSummary {
         let servers = || membership.active_servers().filter(|server| server.id != me);
-        let has_same_cluster = |server: &Member| server.founding.cluster_id == actual.cluster_id;
+        let has_same_cluster = |server: &Member| server.bootstrap.cluster_id == actual.cluster_id;
         let is_cluster_announced = actual.cluster_id.is_some()
             && (role == Role::Server || servers().any(has_same_cluster));
         let has_diverged = is_cluster_announced
-            && !servers().any(|server| server.founding.knowledge == actual.knowledge);
+            && !servers()
+                .any(|server| server.bootstrap.replicated_state == actual.replicated_state);
 
         if has_diverged {
             let timeout = divergence_timeout(me, membership.members.len());
@@ -62,7 +63,7 @@ impl FollowerSummary {
         let must_announce = match role {
             Role::Observer => announced.cluster_id.is_some() && has_new_cluster,
             // Withdrawing a digest that is still right would only cost another version.
-            Role::Server => announced.knowledge == actual.knowledge,
+            Role::Server => announced.replicated_state == actual.replicated_state,
         };
         self.is_holding_back = is_cluster_announced && !must_announce && !has_timed_out;
         if !self.is_holding_back {
@@ -78,7 +79,7 @@ impl FollowerSummary {
             cluster_id: cluster.cluster_id,
             config_index: cluster.config_index,
             established: cluster.established,
-            knowledge: None,
+            replicated_state: None,
             ..actual
         }
     }

@@ -45,7 +45,7 @@ impl FormerHost {
         let instance = member.and_then(instance_of);
         let may_have_server = membership.active_servers().any(|agent| {
             let is_there = instance.is_some() && instance_of(agent) == instance;
-            is_there && agent.id != me && agent.founding.attestation != Attestation::Blank
+            is_there && agent.id != me && agent.bootstrap.attestation != Attestation::Empty
         });
 
         Self {

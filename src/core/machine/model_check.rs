@@ -147,12 +147,12 @@ impl SeedCheckModel {
             admission: BootstrapPolicy::Found,
             entry: ServerJoinMethod::Free,
             seed_gate: SeedGate::Patient,
-            words: DirectiveScope::Here,
+            directive_scope: DirectiveScope::Here,
             timing: BallotTiming::LAN,
         };
         let record = NodeRecord {
             epoch: Epoch(1),
-            founding: BootstrapRecord::blank(key(1)),
+            bootstrap: BootstrapRecord::empty(key(1)),
         };
         let mut machine = Machine::new(
             gossip(1, is_keyed, now),
@@ -409,7 +409,7 @@ fn wait_reason_names_incompatible_peer_until_upgraded() {
         assert!(!model.has_bootstrapped(), "gossip key: {has_gossip_key}");
         let reasons: Vec<_> = model
             .machine
-            .founding()
+            .bootstrap_status()
             .decision
             .reasons()
             .iter()

@@ -153,8 +153,8 @@ impl PeerViewBuilder<'_> {
     /// Converts a gossip member, with the bootstrap summary that it advertises, into an entry of bootstrap's view.
     pub(super) fn describe_peer(&self, member: &Member, now: Instant) -> PeerViewEntry {
         // In the summary, `named` is a digest of the member's explicit list of founders, `attestation` says whether its
-        // server has data, and `knowledge` is a digest of its replicated bootstrap state.
-        let summary = member.founding;
+        // server has data, and `replicated_state` is a digest of its replicated bootstrap state.
+        let summary = member.bootstrap;
         PeerViewEntry {
             founder: Founder {
                 id: member.id,
@@ -169,7 +169,7 @@ impl PeerViewBuilder<'_> {
             named: summary.named,
             cluster_id: summary.cluster_id,
             attestation: summary.attestation,
-            knowledge: summary.knowledge,
+            replicated_state: summary.replicated_state,
         }
     }
 
@@ -234,9 +234,9 @@ pub(super) fn may_vote(member: &Member) -> bool {
     }
 
     if member.status == MemberStatus::Left {
-        member.founding.has_voted
+        member.bootstrap.has_voted
     } else {
-        member.founding.may_vote
+        member.bootstrap.may_vote
     }
 }
 

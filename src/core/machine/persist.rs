@@ -17,7 +17,7 @@ impl Save {
     pub fn record(&self) -> NodeRecord {
         NodeRecord {
             epoch: self.epoch,
-            founding: self.bootstrap.record().clone(),
+            bootstrap: self.bootstrap.record().clone(),
         }
     }
 }

@@ -41,9 +41,9 @@ pub(super) fn own_status_report(
     let server = match bootstrap.attestation() {
         Attestation::HoldsData if is_waiting => ReportedServerState::Waiting,
         Attestation::HoldsData => ReportedServerState::Begun,
-        Attestation::Blank if is_waiting && has_lost_data => ReportedServerState::Lost,
-        Attestation::Blank if is_waiting => ReportedServerState::Waiting,
-        Attestation::Blank | Attestation::Silent => ReportedServerState::Unknown,
+        Attestation::Empty if is_waiting && has_lost_data => ReportedServerState::Lost,
+        Attestation::Empty if is_waiting => ReportedServerState::Waiting,
+        Attestation::Empty | Attestation::Silent => ReportedServerState::Unknown,
     };
     AgentStatusReport::of(server, bootstrap.number_on_disk())
 }

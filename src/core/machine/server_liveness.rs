@@ -151,7 +151,7 @@ impl LocalServerTracker {
         // leader's agent contacts the learner's agent.
         let is_removed = bootstrap.config().entry == ServerJoinMethod::Free
             && matches!(reasons, [Reason::RemovedVoter { .. }]);
-        let is_empty = bootstrap.attestation() == Attestation::Blank && !reasons.is_empty();
+        let is_empty = bootstrap.attestation() == Attestation::Empty && !reasons.is_empty();
         let cannot_run = is_empty || is_removed || reasons.iter().any(HeldBack::is_data_fault);
         self.is_held_back = cannot_run && !self.answers_polls && bootstrap.cluster().is_some();
     }

@@ -52,7 +52,7 @@ fn metadata(name: &str) -> Metadata {
         expect: None,
         endpoints: [].into(),
         tags: Tags::new(),
-        founding: BootstrapSummary::default(),
+        bootstrap: BootstrapSummary::default(),
     }
 }
 
@@ -90,7 +90,7 @@ fn machine_with_gate(expect: u16, seed_gate: SeedGate, now: Instant) -> Machine 
         endpoints,
         ..
     } = metadata("n0");
-    let founding = Config {
+    let config = Config {
         cluster_name: "test".parse().unwrap(),
         role,
         name,
@@ -101,14 +101,14 @@ fn machine_with_gate(expect: u16, seed_gate: SeedGate, now: Instant) -> Machine 
         admission: BootstrapPolicy::Found,
         entry: ServerJoinMethod::Free,
         seed_gate,
-        words: DirectiveScope::Here,
+        directive_scope: DirectiveScope::Here,
         timing: BallotTiming::LAN,
     };
     let record = NodeRecord {
         epoch: Epoch(1),
-        founding: BootstrapRecord::blank(key(0)),
+        bootstrap: BootstrapRecord::empty(key(0)),
     };
-    Machine::new(gossip(now), founding, record, StdRng::seed_from_u64(1), now)
+    Machine::new(gossip(now), config, record, StdRng::seed_from_u64(1), now)
 }
 
 /// Builds member `number` at its own address, with the given bootstrap voting flags.
@@ -128,7 +128,7 @@ fn member(
         addr: addr(number),
         status,
         metadata: Arc::new(Metadata {
-            founding: summary,
+            bootstrap: summary,
             ..metadata(&format!("n{number}"))
         }),
         epoch: Epoch(1),
@@ -154,7 +154,7 @@ fn save(machine: &mut Machine, now: Instant) {
 }
 
 fn reasons(machine: &Machine) -> Vec<&'static str> {
-    wait_reasons(&machine.founding().decision)
+    wait_reasons(&machine.bootstrap_status().decision)
 }
 
 /// Returns what bootstrap learns about `members` from a node that has had no direct contact with any of them.
@@ -269,7 +269,7 @@ fn seed_of_no_known_member_counts_as_unresponsive() {
         id(FORGOTTEN),
         LastNodeGeneration {
             epoch: Epoch(1),
-            bump: 0,
+            rejoins: 0,
             addr: addr(FORGOTTEN),
         },
     )]
@@ -418,7 +418,7 @@ fn failed_write_is_a_fault_until_retry_succeeds() {
 
     machine.save_failed("disk full".to_owned(), now);
     assert!(machine.fault().is_some());
-    let published_status = machine.founding();
+    let published_status = machine.bootstrap_status();
     assert!(published_status.fault.is_some());
     assert!(
         !machine.awaits_save(),
@@ -437,7 +437,10 @@ fn machine_with_heartbeats_from(report: &ServerReport, now: Instant) -> Machine 
     machine.server_attests(report.clone(), now);
     machine.server_attests(report.clone(), now);
     machine.finish_input(now);
-    assert_eq!(machine.founding().server.as_ref().unwrap().up, Some(true));
+    assert_eq!(
+        machine.bootstrap_status().server.as_ref().unwrap().up,
+        Some(true)
+    );
     machine
 }
 
@@ -474,7 +477,7 @@ fn running_server_is_not_mistaken_for_a_second_server_on_its_host() {
     let decision = machine.server_asks(Some(&running.server_id), now);
 
     assert_ne!(wait_reasons(&decision), ["another_server"]);
-    let status = machine.founding();
+    let status = machine.bootstrap_status();
     assert_eq!(
         status.decision_for(Some(&running.server_id)),
         status.decision,
@@ -491,7 +494,10 @@ fn report_of_a_second_server_does_not_displace_the_running_one() {
     machine.server_attests(empty_server_report("b"), now);
     machine.finish_input(now);
 
-    assert_eq!(machine.founding().server.as_ref().unwrap().report, running);
+    assert_eq!(
+        machine.bootstrap_status().server.as_ref().unwrap().report,
+        running
+    );
 }
 
 #[test]
@@ -499,18 +505,22 @@ fn unresponsive_server_is_shown_as_down_under_a_new_status_index() {
     let now = now();
     let report = empty_server_report("a");
     let mut machine = machine_with_heartbeats_from(&report, now);
-    let index = machine.founding().index;
+    let index = machine.bootstrap_status().index;
 
     machine.finish_input(now);
-    assert_eq!(machine.founding().index, index, "nothing has changed");
+    assert_eq!(
+        machine.bootstrap_status().index,
+        index,
+        "nothing has changed"
+    );
 
     machine.server_is_silent(now);
     machine.finish_input(now);
 
-    let server = machine.founding().server.clone().unwrap();
+    let server = machine.bootstrap_status().server.clone().unwrap();
     assert_eq!(server.report, report);
     assert_eq!(server.up, Some(false));
-    assert_eq!(machine.founding().index, index + 1);
+    assert_eq!(machine.bootstrap_status().index, index + 1);
 }
 
 #[test]
@@ -620,7 +630,7 @@ fn machine_with_running_server(now: Instant) -> Machine {
 
     save(&mut machine, now);
     assert!(machine.is_durable());
-    assert!(machine.founding().cluster.is_some());
+    assert!(machine.bootstrap_status().cluster.is_some());
     machine
 }
 
@@ -629,7 +639,7 @@ fn machine_with_running_server(now: Instant) -> Machine {
 fn server_is_shown_as_down_once_its_last_heartbeat_expires() {
     let now = now();
     let mut machine = machine_with_running_server(now);
-    let is_shown_up = |machine: &Machine| machine.founding().server.as_ref().unwrap().up;
+    let is_shown_up = |machine: &Machine| machine.bootstrap_status().server.as_ref().unwrap().up;
     assert_eq!(is_shown_up(&machine), Some(true));
     assert!(!machine.has_aged(now));
 
@@ -666,7 +676,7 @@ fn rolled_back_server_is_down_unless_it_answers_polls() {
     const DOWN: Option<bool> = Some(false);
     let start = now();
     let mut machine = machine_with_running_server(start);
-    let running = machine.founding().server.clone().unwrap().report;
+    let running = machine.bootstrap_status().server.clone().unwrap().report;
     // A new counter is recorded only two seconds after the first report.
     let now = start + 3 * SECOND;
     let original = 9;
@@ -689,7 +699,7 @@ fn rolled_back_server_is_down_unless_it_answers_polls() {
         save(&mut machine, now);
         machine.finish_input(now);
 
-        let announced_to_peers = machine.gossip.own_metadata().founding.server_up;
+        let announced_to_peers = machine.gossip.own_metadata().bootstrap.server_up;
         assert_eq!(
             announced_to_peers,
             expected,
@@ -716,7 +726,7 @@ fn agent_tells_its_peers_that_its_server_has_cluster_data() {
     machine.server_attests(report, now);
     save(&mut machine, now);
 
-    let gossiped = machine.gossip.own_metadata().founding;
+    let gossiped = machine.gossip.own_metadata().bootstrap;
     assert_eq!(gossiped.cluster_id, cluster_id);
     assert_eq!(gossiped.attestation, Attestation::HoldsData);
 
@@ -786,19 +796,19 @@ fn rebuilt_status_shares_the_bootstrap_certificate_instead_of_copying_it() {
     let mut now = now();
     // The only founder bootstraps by itself as time passes.
     let mut machine = machine_expecting(1, now);
-    while machine.founding().certificate.is_none() {
+    while machine.bootstrap_status().certificate.is_none() {
         now += SECOND / 10;
         machine.handle_timeout(now);
         machine.finish_input(now);
         save(&mut machine, now);
     }
-    let before = machine.founding().certificate.clone().unwrap();
+    let before = machine.bootstrap_status().certificate.clone().unwrap();
 
     // Force the status to be rebuilt.
     machine.refresh_tracker.mark_outdated();
     machine.finish_input(now);
 
-    let after = machine.founding().certificate.clone().unwrap();
+    let after = machine.bootstrap_status().certificate.clone().unwrap();
     assert!(Arc::ptr_eq(&before, &after));
 }
 
@@ -963,7 +973,7 @@ fn known_cluster_reaps_only_failed_or_left_non_voters_once_established() {
     ] {
         let cluster = Cluster {
             id: [7; 16].into(),
-            founding: None,
+            initial_config: None,
             voters,
             config_index: 1,
             established,
@@ -989,13 +999,13 @@ fn random_member(number: u8, rng: &mut StdRng, now: Instant) -> Member {
     let metadata = Arc::make_mut(&mut member.metadata);
     match rng.random_range(0..12) {
         0 => member.addr = addr(rng.random_range(0..4)),
-        1 => metadata.founding.attestation = Attestation::HoldsData,
-        2 => metadata.founding.server_up = Some(false),
-        3 => metadata.founding.cluster_id = Some([8; 16].into()),
+        1 => metadata.bootstrap.attestation = Attestation::HoldsData,
+        2 => metadata.bootstrap.server_up = Some(false),
+        3 => metadata.bootstrap.cluster_id = Some([8; 16].into()),
         4 => metadata.expect = NonZeroU16::new(3),
         5 => metadata.role = Role::Observer,
         6 => ReservedTag::Events.write(&mut metadata.tags, Some("[]")),
-        7 => metadata.founding.may_vote = true,
+        7 => metadata.bootstrap.may_vote = true,
         _ => {}
     }
     member
@@ -1010,7 +1020,7 @@ fn change_without_urgency_alters_no_answer() {
         machine.refresh_tracker.force_refresh();
         machine.finish_input(now);
         (
-            machine.founding.clone(),
+            machine.bootstrap_status.clone(),
             machine.quorum.clone(),
             machine.voters.report.clone(),
         )
@@ -1023,7 +1033,7 @@ fn change_without_urgency_alters_no_answer() {
         };
         let record = NodeRecord {
             epoch: Epoch(1),
-            founding: BootstrapRecord::blank(key(THIS_NODE)),
+            bootstrap: BootstrapRecord::empty(key(THIS_NODE)),
         };
         let mut machine = Machine::new(gossip(now), config, record, StdRng::seed_from_u64(1), now);
         for number in 1..=20 {

@@ -86,7 +86,7 @@ impl Machine {
         let longest_delay = self
             .membership
             .active_servers()
-            .filter(|server| may_bootstrap || server.founding.knowledge.is_some())
+            .filter(|server| may_bootstrap || server.bootstrap.replicated_state.is_some())
             .map(|server| self.gossip.link_delay(server.id))
             .max();
         self.bootstrap
@@ -119,7 +119,7 @@ impl Machine {
         let running = self
             .membership
             .active_servers()
-            .filter(|agent| agent.founding.server_up == Some(true))
+            .filter(|agent| agent.bootstrap.server_up == Some(true))
             .map(|agent| agent.id);
         self.bootstrap.set_running_servers(running);
         self.bootstrap.set_protocols(protocols);
@@ -141,7 +141,7 @@ impl Machine {
             let contact = peer_view.nodes.get(&server.id).map(|node| node.contact);
             server.status == MemberStatus::Alive
                 && server.expect.is_some()
-                && server.founding.cluster_id.is_none()
+                && server.bootstrap.cluster_id.is_none()
                 && contact == Some(Contact::Reported)
         });
         for server in unheard.take(MAX_CONTACTED_SERVERS) {
@@ -168,7 +168,7 @@ impl Machine {
             attestation: self.bootstrap.attestation(),
             server_up: self.server.is_up(now),
             named: expectation.and_then(FounderExpectation::named_digest),
-            knowledge: self.bootstrap.knowledge(),
+            replicated_state: self.bootstrap.replicated_state(),
             may_vote: self.bootstrap.may_vote(),
             has_voted: self.bootstrap.has_voted(),
         };
@@ -179,14 +179,14 @@ impl Machine {
             let me = (self.gossip.me().id, own.role);
             summary =
                 self.follower_summary
-                    .select(me, (summary, own.founding), &self.membership, now);
+                    .select(me, (summary, own.bootstrap), &self.membership, now);
         } else {
             self.follower_summary = FollowerSummary::default();
         }
 
-        if own.founding != summary {
+        if own.bootstrap != summary {
             let metadata = Metadata {
-                founding: summary,
+                bootstrap: summary,
                 ..own.clone()
             };
             self.publish_metadata(metadata, now);
@@ -497,7 +497,7 @@ impl Machine {
         }
 
         while let Some((to, message)) = self.voters.succession.poll_message() {
-            self.gossip.send_founding(to, message, now);
+            self.gossip.send_bootstrap_message(to, message, now);
         }
     }
 
@@ -530,9 +530,13 @@ impl Machine {
             || report.is_restarted != self.voters.report.is_restarted;
         self.voters.report = report;
 
-        let published_voters = self.founding.cluster.as_ref().map(|known| &known.voters);
+        let published_voters = self
+            .bootstrap_status
+            .cluster
+            .as_ref()
+            .map(|known| &known.voters);
         let has_new_voters = published_voters != cluster.as_ref().map(|known| &known.voters);
-        self.founding.update(Status {
+        self.bootstrap_status.update(Status {
             cluster,
             ..Self::status(&self.bootstrap, server, certificate)
         });
@@ -543,7 +547,7 @@ impl Machine {
         let expect = super::expected_servers(self.bootstrap.config());
         let mut quorum = Quorum::assess_without(
             &self.membership,
-            &self.founding,
+            &self.bootstrap_status,
             expect,
             (&silent, is_stale),
             self.duplicate,
@@ -589,7 +593,7 @@ impl Machine {
     /// Tells gossip which members to watch as voters, and which voters have a quorum. Until any voter is known, it
     /// watches the servers that are configured to bootstrap. Watched members are probed first if many members fail.
     fn pass_voters_to_gossip(&mut self, quorum: &Quorum) {
-        let voters = Quorum::known_voters(&self.membership, &self.founding);
+        let voters = Quorum::known_voters(&self.membership, &self.bootstrap_status);
         if voters.is_empty() {
             let expected = self
                 .membership
@@ -613,11 +617,13 @@ impl Machine {
 
     /// Keeps the voters in the member list or, until a cluster is known, the members that may have voted for one.
     fn keep_voters_listed(&mut self) {
-        let mut voters =
-            BTreeSet::from_iter(Quorum::known_voters(&self.membership, &self.founding));
+        let mut voters = BTreeSet::from_iter(Quorum::known_voters(
+            &self.membership,
+            &self.bootstrap_status,
+        ));
         let mut possible_voters = BTreeSet::new();
 
-        if let Some(cluster) = &self.founding.cluster {
+        if let Some(cluster) = &self.bootstrap_status.cluster {
             voters.extend(cluster.voters.iter().filter_map(|voter| voter.id));
         } else {
             for member in self.membership.members.values() {
@@ -634,7 +640,7 @@ impl Machine {
     /// Returns the bootstrap certificate, reusing the already published `Arc` if the certificate is unchanged.
     fn shared_certificate(&self) -> Option<Arc<Certificate>> {
         let certificate = self.bootstrap.certificate()?;
-        match &self.founding.certificate {
+        match &self.bootstrap_status.certificate {
             Some(published) if **published == *certificate => Some(Arc::clone(published)),
             Some(_) | None => Some(Arc::new(certificate.clone())),
         }
@@ -662,7 +668,7 @@ impl Machine {
             me: self.gossip.me().id,
             bootstrap: &self.bootstrap,
             membership: &self.membership,
-            status: &self.founding,
+            status: &self.bootstrap_status,
             quorum: &self.quorum,
             is_succession_idle: self.voters.succession.is_idle(),
         }

@@ -72,7 +72,7 @@ impl HeldBack {
 
     /// Returns the fault that an agent announces, provided that it also reports its server as down.
     fn of_member(member: &Member) -> Option<Self> {
-        if member.founding.server_up != Some(false) {
+        if member.bootstrap.server_up != Some(false) {
             return None;
         }
         Self::announced_by(member)

@@ -21,7 +21,7 @@ pub struct Metadata {
     /// The node's user-defined tags.
     pub tags: Tags,
     /// A summary of the node's bootstrap state.
-    pub founding: BootstrapSummary,
+    pub bootstrap: BootstrapSummary,
 }
 
 /// The gossiped summary of a node's bootstrap state. The full state is sent only on request.
@@ -42,7 +42,7 @@ pub struct BootstrapSummary {
     pub named: Option<u64>,
     /// Digest of the bootstrap data that nodes replicate to each other, so that peers can tell whether their copies
     /// differ; `None` if the node has no such data.
-    pub knowledge: Option<u64>,
+    pub replicated_state: Option<u64>,
     /// True if the node may be a participant in the Paxos vote on this cluster's initial members: it has already voted,
     /// or it may vote before its agent next restarts.
     pub may_vote: bool,
@@ -69,7 +69,7 @@ impl Default for BootstrapSummary {
             attestation: Attestation::Silent,
             server_up: None,
             named: None,
-            knowledge: None,
+            replicated_state: None,
             may_vote: true,
             has_voted: true,
         }
@@ -85,7 +85,7 @@ impl Metadata {
             expect: None,
             endpoints: Endpoints::new(),
             tags: Tags::new(),
-            founding: BootstrapSummary::default(),
+            bootstrap: BootstrapSummary::default(),
         }
     }
 }

@@ -3,7 +3,7 @@
 use super::message::{ChangeOperation, ChangeResponse, ChangeResult, ChangeResultKind};
 use crate::node::NodeId;
 
-/// The response of an agent that does not make the changes, in this release and in b04e171.
+/// The response of an agent that does not make the changes. Release 0.9.0 recognises it by this text.
 const NOT_LEADER: [&str; 2] = [
     "the server is no longer the leader",
     "the server that led does not lead any more",

@@ -184,7 +184,7 @@ impl MemberVerdict {
     pub fn state_now(&self, agents: &Membership) -> MemberState {
         let agent = self.node.and_then(|node| agents.members.get(&node));
         let is_fine = agent.is_some_and(|agent| {
-            agent.status.is_active() && agent.founding.server_up != Some(false)
+            agent.status.is_active() && agent.bootstrap.server_up != Some(false)
         });
         let is_in_doubt = self.state == MemberState::Current && self.has_agent && !is_fine;
         if is_in_doubt {

@@ -6,7 +6,7 @@ use super::*;
 struct Text(#[n(0)] String);
 
 impl Statement for Text {
-    const DOMAIN: Domain = Domain::Word;
+    const DOMAIN: Domain = Domain::Directive;
 }
 
 fn key(number: u8) -> NodeKey {
@@ -66,7 +66,10 @@ fn signature_is_valid_only_for_its_domain_and_cluster() {
         seal.signer(Domain::Report, &cluster(), b"x"),
         Ok(key(1).id())
     );
-    assert_eq!(seal.signer(Domain::Word, &cluster(), b"x"), Err(Forged));
+    assert_eq!(
+        seal.signer(Domain::Directive, &cluster(), b"x"),
+        Err(Forged)
+    );
     assert_eq!(
         seal.signer(Domain::Report, &"other".parse().unwrap(), b"x"),
         Err(Forged)

@@ -130,7 +130,7 @@ impl Rivalry<'_> {
         let current = if member.id == self.me {
             self.own_cluster
         } else {
-            member.founding.cluster_id
+            member.bootstrap.cluster_id
         };
 
         let mut others = self

@@ -138,7 +138,7 @@ pub(super) fn proof_of_departure(
         && view.bootstrap.claims_data(voter, view.cluster.id);
     let is_empty_successor = |agent: &Member| {
         let is_empty =
-            agent.founding.attestation == Attestation::Blank || Notes::of(agent).has_empty_server;
+            agent.bootstrap.attestation == Attestation::Empty || Notes::of(agent).has_empty_server;
         is_empty && Departure::shown_by(agent, member, host).is_some()
     };
     if is_data_in_doubt && !membership.active().any(is_empty_successor) {

@@ -52,7 +52,7 @@ impl Inventory {
             answering.extend(instance);
 
             // A member whose metadata is missing looks like an observer that may vote.
-            if member.role == Role::Observer && !member.founding.may_vote {
+            if member.role == Role::Observer && !member.bootstrap.may_vote {
                 continue;
             }
             if instance.is_some() {
@@ -121,7 +121,7 @@ impl Inventory {
 /// Returns false for a client that has only the default role. It takes no vote by itself, and has never been given one.
 fn may_hold_vote(member: &Member, voters: &Voters) -> bool {
     seeks_vote(member)
-        || member.founding.may_vote
+        || member.bootstrap.may_vote
         || voters.contains(&member.id)
         || ReservedTag::Succession.of(&member.tags).is_some()
 }

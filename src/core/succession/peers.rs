@@ -355,7 +355,7 @@ impl Seating<'_> {
             voters: voters.map(|id| (*id, self.voter_facts(*id))).collect(),
             is_data_reported: bootstrap.has_report_about(cluster_id),
             has_had_own_data: bootstrap.has_server_had_data(cluster_id),
-            is_own_server_empty: bootstrap.attestation() == Attestation::Blank
+            is_own_server_empty: bootstrap.attestation() == Attestation::Empty
                 && bootstrap.server_use(cluster_id) == ServerUse::Unused,
             awaits_ballot: self.intent.awaits_ballot,
         }
@@ -394,7 +394,7 @@ impl Seating<'_> {
             return member.name.to_string();
         }
 
-        let initial_config = self.view.cluster.founding.as_ref();
+        let initial_config = self.view.cluster.initial_config.as_ref();
         match initial_config.and_then(|initial_config| initial_config.founder(id)) {
             Some(founder) => founder.name.to_string(),
             None => id.to_string(),

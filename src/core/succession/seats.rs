@@ -1,7 +1,7 @@
 //! Gives each voter a numbered seat, which its successor inherits, and an ordinal, which no other member ever has.
 //!
-//! The seats are part of the value that each ballot chooses. Agents before 0.9.0 choose and relay lists without them.
-//! An agent that gets such a list derives the seats from the last ones that it knew, and the best derivation wins.
+//! The seats are part of the value that each ballot chooses. Releases before 0.9.0 stored lists without them.
+//! An agent that has such a list derives the seats from the last ones that it knew, and the best derivation wins.
 
 use std::net::IpAddr;
 

@@ -29,7 +29,7 @@
 //!   whose id the sender can then quote. This binds the request to one process. If that process has just started or has
 //!   evicted a sender, none of the ids that old requests quote are valid.
 //! * A response is bound to its request, which was sent moments earlier.
-//! * A datagram with an unknown boot id must come from a generation (node id, epoch and bump) that is an active member
+//! * A datagram with an unknown boot id must come from a generation (node id, epoch and rejoins) that is an active member
 //!   in the local view, which this node can only have learnt from fresh packets. Each datagram also identifies its
 //!   recipient's generation by a four-byte checksum. Packets recorded before either side restarted are therefore
 //!   invalid, and packets recorded between two running generations are in the receiver's replay window. An attacker who

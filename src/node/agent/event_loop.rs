@@ -651,12 +651,12 @@ impl EventLoop {
                 .send_replace(Some(now));
         }
 
-        // The council carries the requests between agents, and the planners' shared verdict and history.
-        let shared_state = self.machine.council().replica().state();
+        // The membership RPC carries the requests between agents, and the planners' shared verdict and history.
+        let shared_state = self.machine.membership_rpc().replica().state();
         if self.sources.operator.record_shared(shared_state) {
             self.publisher.refresh(now);
         }
-        while let Some(event) = self.machine.council().poll_event() {
+        while let Some(event) = self.machine.membership_rpc().poll_event() {
             self.rpc_router.handle_event(event, &mut self.machine, now);
         }
 

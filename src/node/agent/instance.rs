@@ -161,7 +161,7 @@ impl Agent {
         let settings = Settings {
             cluster,
             timing: core_settings::timing(&config),
-            key: node.founding.key.clone(),
+            key: node.bootstrap.key.clone(),
             addr: advertised.addr,
             epoch: node.epoch,
             former: previous_epoch,
@@ -174,7 +174,7 @@ impl Agent {
         // This is true if the address was chosen automatically, and no cluster's configuration can name this node yet.
         // The agent may then move to an address to which the seeds point.
         let may_change_address = may_change_address(&config, &node);
-        let has_started_server = node.founding.has_started_server();
+        let has_started_server = node.bootstrap.has_started_server();
 
         // `LocalServer` holds the driver, and is `None` without `--server`. An agent in quarantine may be a copy of
         // another node, so it does not manage the local server.

@@ -174,7 +174,7 @@ impl Arrival {
         };
 
         // A node on which no cluster depends can simply take a new id, so it is never held back.
-        let is_dispensable = node.founding.afresh(temporary_key.clone()).is_some();
+        let is_dispensable = node.bootstrap.afresh(temporary_key.clone()).is_some();
         if is_dispensable && has_new_fingerprint {
             return Ok(Clearance::Free {
                 record: record_if_free,
@@ -184,7 +184,7 @@ impl Arrival {
 
         // Search under the stored cluster name, which is the one that the original uses.
         let encryption = load_encryption(config, &mut rng)?;
-        let stored_name = node.founding.cluster_name.clone();
+        let stored_name = node.bootstrap.cluster_name.clone();
         let cluster = stored_name.unwrap_or_else(|| config.cluster.clone());
         // A quick search is enough if the node will not be held anyway, or if it is the same pod, of which Kubernetes
         // runs one instance at a time.
@@ -321,7 +321,7 @@ fn infer_home(state: &StateDir, node: Option<&NodeRecord>, here: &Location) -> O
     if !state.locations().is_recorded() {
         return None;
     }
-    Location::infer(&node.founding, here)
+    Location::infer(&node.bootstrap, here)
 }
 
 /// Returns the gossip encryption for the search, or `None` without a key file.

@@ -58,7 +58,7 @@ impl ChangeRequester {
                     wish: request,
                     granted,
                 };
-                handle.council(response).await
+                handle.membership_rpc(response).await
             }
         }
     }

@@ -89,7 +89,7 @@ impl Handle {
         about: BTreeSet<NodeId>,
     ) -> Result<BTreeMap<NodeId, AgentStatusReport>, Stopped> {
         self.send_command(|reply| {
-            Command::Council(MembershipRpcCommand::Survey {
+            Command::MembershipRpc(MembershipRpcCommand::Survey {
                 about,
                 among: false,
                 reply,
@@ -107,7 +107,7 @@ impl Handle {
         about: BTreeSet<NodeId>,
     ) -> Result<BTreeMap<NodeId, AgentStatusReport>, Stopped> {
         self.send_command(|reply| {
-            Command::Council(MembershipRpcCommand::Survey {
+            Command::MembershipRpc(MembershipRpcCommand::Survey {
                 about,
                 among: true,
                 reply,
@@ -121,9 +121,9 @@ impl Handle {
     ///
     /// # Errors
     /// `Stopped` if the agent has stopped.
-    pub async fn council(&self, command: MembershipRpcCommand) -> Result<(), Stopped> {
+    pub async fn membership_rpc(&self, command: MembershipRpcCommand) -> Result<(), Stopped> {
         self.commands
-            .send(Command::Council(command))
+            .send(Command::MembershipRpc(command))
             .await
             .map_err(|_| Stopped)
     }
@@ -141,7 +141,7 @@ impl Handle {
         ticket: Option<u64>,
     ) -> Result<ChangeResponse, Stopped> {
         self.send_command(|reply| {
-            Command::Council(MembershipRpcCommand::Wish {
+            Command::MembershipRpc(MembershipRpcCommand::Wish {
                 leader,
                 verb: operation,
                 node,

@@ -115,7 +115,7 @@ pub(crate) fn snapshot(index: u64) -> Snapshot {
             remarks: vec![],
             certificate: None,
             offers: vec![],
-            words: vec![],
+            directives: vec![],
             holders: [].into(),
             admits: None,
         }),
@@ -195,7 +195,7 @@ fn member(
             .map(|zone| ("zone".parse().unwrap(), zone.to_owned()))
             .into_iter()
             .collect(),
-        founding: BootstrapSummary::default(),
+        bootstrap: BootstrapSummary::default(),
     };
     Member {
         id: id(number),

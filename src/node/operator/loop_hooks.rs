@@ -137,7 +137,7 @@ impl LoopHooks {
 
     pub(crate) fn announce_installed_version(&self, machine: &mut Machine, now: Instant) {
         machine
-            .council()
+            .membership_rpc()
             .replica()
             .set_installed_version(self.state.launch.host().facts(now).installed_version);
     }
@@ -193,7 +193,7 @@ impl LoopHooks {
         let terminations = &state.cloud.get().terminations;
         // `held` tells the others why the local server is held back, `claim` whether it leads or clients should avoid
         // it, and `position` how far its data has got, for a recovery.
-        let held = HeldBack::of_reasons(machine.founding().decision.reasons())
+        let held = HeldBack::of_reasons(machine.bootstrap_status().decision.reasons())
             .map(|held| held.code.to_owned());
         let claim = server.and_then(|seen| own_claim(machine, seen, state, now));
         let position = server.and_then(|seen| survivor::position(machine, seen, state, now));

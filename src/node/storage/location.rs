@@ -141,7 +141,7 @@ impl Location {
         let me = state.node_id();
 
         // A later generation is newer whatever its index.
-        let reports = state.knowledge.reports.values();
+        let reports = state.replicated_state.reports.values();
         let newest_list = reports
             .filter_map(|report| report.group.as_ref())
             .max_by_key(|list| (list.generation.number, list.index.value))?;
@@ -160,8 +160,8 @@ impl Location {
 
         // The gossip address is stored only for a founder, so any other node starts from its current address. If one of
         // the endpoints has an IP address, that replaces the IP address of either.
-        let mut foundings = state.knowledge.foundings.values();
-        let founder = foundings.find_map(|founding| founding.founder(me));
+        let mut initial_configs = state.replicated_state.initial_configs.values();
+        let founder = initial_configs.find_map(|initial_config| initial_config.founder(me));
         let mut addr = founder.map_or(here.addr, |founder| founder.addr);
         let numeric_endpoint = endpoints
             .values()

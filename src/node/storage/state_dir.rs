@@ -296,7 +296,7 @@ mod tests {
     fn record() -> NodeRecord {
         NodeRecord {
             epoch: Epoch(7),
-            founding: BootstrapRecord::blank(NodeKey::new(&Zeroizing::new([1; KEY_LEN]))),
+            bootstrap: BootstrapRecord::empty(NodeKey::new(&Zeroizing::new([1; KEY_LEN]))),
         }
     }
 

@@ -1,4 +1,4 @@
-//! Implements `secrets` and `setup`, which take a blank host to a Chronik or etcd cluster.
+//! Implements `secrets` and `setup`, which take an empty host to a Chronik or etcd cluster.
 
 mod flags;
 #[cfg(all(feature = "tls", feature = "backup"))]

@@ -15,9 +15,9 @@ use super::{
     membership_change::Change,
     placement::Placement,
     policy::{PolicyEvaluator, named_member},
+    policy_input::AgentServerState,
     safeguards::Hold,
 };
-use crate::admission::AgentServerState;
 
 /// The number of voters, and of each partition's replicas.
 const SIZE: usize = 3;

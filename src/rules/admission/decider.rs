@@ -104,7 +104,7 @@ impl Decider {
 
         // If an agent's reason would be different with the members of unknown health up, it is replaced by a hold that
         // names such a member.
-        if let Some(hold) = observation.facts.safeguards.unknown_hold(observation) {
+        if let Some(hold) = observation.unknown_hold() {
             let optimistic = observation.assume_up();
             let waits_if_up = self.policy(&optimistic, now).outcome_for(step).waits;
             let uncertain = outcome
@@ -379,7 +379,7 @@ fn request_hold(
     if let Ok(RequestEvaluation::Does(plan)) = if_down {
         // With two unknown members, the request could remove the one that is up and keep the one that is down.
         if safeguards.unknown.len() > 1 {
-            return safeguards.unknown_hold(policy.observation);
+            return policy.observation.unknown_hold();
         }
         // If both evaluations plan the same step, the unknown health is irrelevant, and only the guard can delay that
         // step.
@@ -402,6 +402,6 @@ fn request_hold(
     if if_up == if_down {
         None
     } else {
-        safeguards.unknown_hold(policy.observation)
+        policy.observation.unknown_hold()
     }
 }

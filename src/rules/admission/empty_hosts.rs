@@ -2,8 +2,11 @@
 
 use chronik_core::node::{NodeId, Role};
 
-use super::{member_list::ClusterMemberEntry, policy::PolicyEvaluator, policy_input::Agent};
-use crate::admission::AgentServerState;
+use super::{
+    member_list::ClusterMemberEntry,
+    policy::PolicyEvaluator,
+    policy_input::{Agent, AgentServerState},
+};
 
 /// Returns the live agent that has an empty server in place of `voter`: the voter's own agent, or a new one at its
 /// address if the agent's state was lost too.

@@ -63,7 +63,7 @@ pub(crate) fn member(server: usize) -> ServerId {
 pub(crate) fn agent(server: usize, state: AgentServerState) -> Agent {
     Agent {
         name: letter(server),
-        life: AgentLiveness::Alive,
+        liveness: AgentLiveness::Alive,
         role: Role::Server,
         server: state,
         is_proven: true,
@@ -137,7 +137,7 @@ pub(crate) fn mark_down(observation: &mut ClusterObservation, server: usize, is_
         .unwrap()
         .seen = ObservedHealth::Down;
     if is_gone {
-        observation.agents.get_mut(&id(server)).unwrap().life =
+        observation.agents.get_mut(&id(server)).unwrap().liveness =
             AgentLiveness::AwayForAll(AbsenceReason::Left);
     }
 }

@@ -11,10 +11,9 @@ use super::{
     member_list::ClusterMemberEntry,
     membership_change::{Change, JoiningServer},
     policy::{PolicyEvaluator, named_member},
-    policy_input::ClusterObservation,
+    policy_input::{AgentServerState, ClusterObservation},
     safeguards::Hold,
 };
-use crate::admission::AgentServerState;
 
 /// Returns the member whose ordinal `change` gives to another server, and that server, if the change is a takeover.
 pub fn takeover<'a>(

@@ -12,11 +12,10 @@ use super::{
     member_list::{ClusterMemberEntry, ObservedHealth},
     membership_change::{Change, JoiningServer, NamedMember, Removal, Step},
     mutants::{Rule, Rules},
-    policy_input::{Agent, AgentLiveness, ClusterObservation},
+    policy_input::{Agent, AgentLiveness, AgentServerState, ClusterObservation},
     safeguards::Hold,
     wait_reason::MembershipWaitReason,
 };
-use crate::admission::AgentServerState;
 
 /// Time allowed for a newly added server to start, or for an unreachable learner to recover, before it is removed. This
 /// is an order of magnitude longer than a server takes to start, and short compared with `--replace-failed`.
@@ -329,7 +328,7 @@ impl<'a> PolicyEvaluator<'a> {
             .is_some_and(|node| self.facts.learners.absent.contains(&node));
         let agent = self.observation.agent_of(learner);
         let is_confirmed_absent =
-            agent.is_some_and(|agent| matches!(agent.life, AgentLiveness::AwayForAll(_)));
+            agent.is_some_and(|agent| matches!(agent.liveness, AgentLiveness::AwayForAll(_)));
         is_long_absent && is_confirmed_absent
     }
 
@@ -598,7 +597,7 @@ impl<'a> PolicyEvaluator<'a> {
             }
             AgentServerState::Unknown => Err(MembershipWaitReason::ServerUnknown),
             AgentServerState::Begun
-            | AgentServerState::Blank
+            | AgentServerState::Empty
             | AgentServerState::Waiting
             | AgentServerState::Lost => Ok(()),
         }

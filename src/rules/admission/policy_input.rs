@@ -12,6 +12,8 @@ use super::{
     facts::Facts,
     majority::VoterTally,
     member_list::{ClusterMemberEntry, ClusterMemberList, ObservedHealth},
+    membership_change::NamedMember,
+    safeguards::Hold,
     server_numbering::PersistedOrdinals,
     voter_count::VoterCount,
 };
@@ -40,7 +42,7 @@ pub struct Agent {
     /// Display name.
     pub name: String,
     /// The agent's liveness, as seen by the live voters' agents.
-    pub life: AgentLiveness,
+    pub liveness: AgentLiveness,
     /// The agent's role. Observers are never added. `--join-only` and `--bootstrap-expect` affect only bootstrap and
     /// are ignored here.
     pub role: Role,
@@ -88,7 +90,7 @@ pub enum AgentServerState {
     /// The server's state has not been reported.
     Unknown,
     /// The server has no data, and no server has been started with this agent.
-    Blank,
+    Empty,
     /// The server was told to `join` and is waiting to be added or started. It normally has no data.
     Waiting,
     /// The server has been started or has data.
@@ -150,6 +152,24 @@ impl ClusterObservation {
         optimistic
     }
 
+    /// Returns a reason to delay a membership change, naming the first member whose state is unknown, if there is one.
+    pub(super) fn unknown_hold(&self) -> Option<Hold> {
+        self.facts
+            .safeguards
+            .unknown
+            .iter()
+            .find_map(|(id, error)| {
+                let member = NamedMember {
+                    id: id.clone(),
+                    name: self.list.members.get(id)?.name.clone(),
+                };
+                Some(Hold::MemberUnknown {
+                    member,
+                    error: error.clone(),
+                })
+            })
+    }
+
     /// Counts the voters, and how many of them the leader can reach.
     pub(super) fn tally(&self) -> VoterTally {
         VoterTally {
@@ -185,7 +205,7 @@ impl ClusterObservation {
     /// Returns true if the member is confirmed dead: the leader cannot reach it, and all live voters' agents see its
     /// agent as absent. A member that never had an agent is never considered dead, because only an operator can tell.
     pub(crate) fn is_dead(&self, member: &ClusterMemberEntry) -> bool {
-        let is_away = |agent: &Agent| matches!(agent.life, AgentLiveness::AwayForAll(_));
+        let is_away = |agent: &Agent| matches!(agent.liveness, AgentLiveness::AwayForAll(_));
         !member.is_up() && self.agent_of(member).is_some_and(is_away)
     }
 
@@ -208,7 +228,7 @@ impl ClusterObservation {
 impl Agent {
     /// Returns true if the local agent sees this agent as alive or suspect.
     pub fn is_alive(&self) -> bool {
-        self.life == AgentLiveness::Alive
+        self.liveness == AgentLiveness::Alive
     }
 
     /// Returns true if the agent is alive, has the server role and is not leaving, so that its server may get a vote.

@@ -58,7 +58,7 @@ impl HistoryGenerator {
         };
         let server_state = self.one_of(&[
             AgentServerState::Unknown,
-            AgentServerState::Blank,
+            AgentServerState::Empty,
             AgentServerState::Waiting,
             AgentServerState::Waiting,
             AgentServerState::Begun,
@@ -66,7 +66,7 @@ impl HistoryGenerator {
             AgentServerState::Lost,
         ]);
         Agent {
-            life: liveness,
+            liveness,
             role: if self.chance(10) {
                 Role::Observer
             } else {
@@ -190,12 +190,12 @@ fn agent_of<'a>(
 
 fn is_gone(observation: &ClusterObservation, listed: &ClusterMemberEntry) -> bool {
     let is_away = agent_of(observation, listed)
-        .is_some_and(|agent| matches!(agent.life, AgentLiveness::AwayForAll(_)));
+        .is_some_and(|agent| matches!(agent.liveness, AgentLiveness::AwayForAll(_)));
     listed.seen == ObservedHealth::Down && is_away
 }
 
 fn is_eligible(agent: &Agent) -> bool {
-    agent.life == AgentLiveness::Alive && agent.role == Role::Server && !agent.is_leaving
+    agent.liveness == AgentLiveness::Alive && agent.role == Role::Server && !agent.is_leaving
 }
 
 fn is_ready(observation: &ClusterObservation, listed: &ClusterMemberEntry) -> bool {
@@ -292,7 +292,7 @@ fn check_step(history: &ObservationHistory, step: &Step) -> Result<(), &'static 
             rule!(
                 matches!(
                     agent.server,
-                    AgentServerState::Blank | AgentServerState::Waiting | AgentServerState::Lost
+                    AgentServerState::Empty | AgentServerState::Waiting | AgentServerState::Lost
                 ),
                 "a joining server must have no data"
             );
@@ -405,7 +405,7 @@ fn check_removal(
             let waiting = observation.agents.iter().filter(|(node, agent)| {
                 let is_empty = matches!(
                     agent.server,
-                    AgentServerState::Blank | AgentServerState::Waiting | AgentServerState::Lost
+                    AgentServerState::Empty | AgentServerState::Waiting | AgentServerState::Lost
                 );
                 is_eligible(agent) && is_empty && !listed(**node)
             });
@@ -458,7 +458,7 @@ fn check_removal(
         }
         Removal::Leaves => {
             let agent = agent_of(observation, listed)
-                .filter(|agent| agent.life == AgentLiveness::Alive && agent.is_leaving);
+                .filter(|agent| agent.liveness == AgentLiveness::Alive && agent.is_leaving);
             rule!(agent.is_some(), "the agent must be alive and leaving");
             let mut others = observation
                 .list

@@ -150,7 +150,7 @@ impl RepairRules<'_> {
         let is_terminated = voter
             .node
             .is_some_and(|node| policy.facts.repair.terminated.contains(&node));
-        let fault = match agent.life {
+        let fault = match agent.liveness {
             // Not all live voters' agents have confirmed that the agent is absent.
             AgentLiveness::AwayForSome(_) => return None,
             AgentLiveness::Alive => RepairCause::ServerDown,
@@ -334,8 +334,8 @@ impl RepairRules<'_> {
         }
 
         // The remaining cause is `HostStopped`. Its wait is always long, and only the explanation differs.
-        let life = observation.agent_of(voter).map(|agent| agent.life);
-        let is_forgotten = life == Some(AgentLiveness::AwayForAll(AbsenceReason::Forgotten));
+        let liveness = observation.agent_of(voter).map(|agent| agent.liveness);
+        let is_forgotten = liveness == Some(AgentLiveness::AwayForAll(AbsenceReason::Forgotten));
         if cause == RepairCause::HostStopped && is_forgotten {
             return Timeout::Long(
                 "the running agents have no record of its host, which may still be starting",

@@ -20,10 +20,9 @@ use super::{
         RequestEvaluation,
     },
     policy::{PolicyEvaluator, named_member},
-    policy_input::Agent,
+    policy_input::{Agent, AgentServerState},
     wait_reason::MembershipWaitReason,
 };
-use crate::admission::AgentServerState;
 
 /// Result of evaluating an operator's membership change request.
 type PlannerResult = Result<RequestEvaluation, OperatorRequestRefused>;
@@ -386,7 +385,7 @@ impl<'a> RequestPlanner<'a> {
 fn has_empty_server(agent: &Agent) -> bool {
     let is_empty = matches!(
         agent.server,
-        AgentServerState::Blank | AgentServerState::Waiting | AgentServerState::Lost
+        AgentServerState::Empty | AgentServerState::Waiting | AgentServerState::Lost
     );
     is_empty && check_agent_eligible(agent).is_ok()
 }

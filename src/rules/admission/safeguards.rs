@@ -10,13 +10,13 @@ use std::{
 
 use chronik_core::{bootstrap::ServerId, server_version::Mismatch};
 
-use super::{membership_change::NamedMember, policy_input::ClusterObservation};
+use super::membership_change::NamedMember;
 
 /// Extra conditions that can delay a membership change: members whose health could not be checked, and replication that
 /// has not finished. The default value delays nothing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Safeguards {
-    /// Members that could not be checked, each with the error. The observation lists them as [`ObservedHealth::Down`].
+    /// Members that could not be checked, each with the error. The observation lists them as down.
     pub unknown: BTreeMap<ServerId, String>,
     /// Describes why the servers' data is not known to be fully replicated: a replica is missing, or the check failed.
     /// `None` if replication is complete.
@@ -91,22 +91,6 @@ pub enum Hold {
     LearnerEmptied(String),
     /// The member is down, and a condition for its safe replacement does not hold.
     TakeoverNotReady { problem: String, remedy: String },
-}
-
-impl Safeguards {
-    /// Returns a reason to delay a membership change, naming the first member whose state is unknown, if there is one.
-    pub(super) fn unknown_hold(&self, observation: &ClusterObservation) -> Option<Hold> {
-        self.unknown.iter().find_map(|(id, error)| {
-            let member = NamedMember {
-                id: id.clone(),
-                name: observation.list.members.get(id)?.name.clone(),
-            };
-            Some(Hold::MemberUnknown {
-                member,
-                error: error.clone(),
-            })
-        })
-    }
 }
 
 impl Hold {

@@ -158,7 +158,7 @@ fn learner_replaces_dead_voter_atomically_or_in_two_changes() {
         observation.settings.replace_failed = None;
         assert_eq!(step(&observation, 600), "", "--replace-failed never");
         observation.settings.replace_failed = Some(MINUTE);
-        agent_mut(&mut observation, 0).life = AgentLiveness::AwayForSome(AbsenceReason::Failed);
+        agent_mut(&mut observation, 0).liveness = AgentLiveness::AwayForSome(AbsenceReason::Failed);
         assert_eq!(
             step(&observation, 10),
             "",
@@ -299,8 +299,8 @@ fn added_member_is_removed_unless_it_starts_within_two_minutes() {
     let then = |middle: &ClusterObservation, last: &ClusterObservation| {
         let mut decider = Decider::default();
         let begin = start();
-        fixture::decide(&mut decider, &waiting, begin).0;
-        fixture::decide(&mut decider, middle, begin + MINUTE).0;
+        fixture::decide(&mut decider, &waiting, begin);
+        fixture::decide(&mut decider, middle, begin + MINUTE);
         let step = fixture::decide(&mut decider, last, begin + MINUTE * 2)
             .0
             .step;
@@ -392,7 +392,7 @@ fn ineligible_server_gets_wait_reason() {
         None
     );
     assert_eq!(
-        wait(|observation| agent_mut(observation, 2).life =
+        wait(|observation| agent_mut(observation, 2).liveness =
             AgentLiveness::AwayForSome(AbsenceReason::Failed)),
         None
     );
@@ -705,7 +705,7 @@ fn refusal_states_cause_and_fix() {
         refused(|agent| agent.role = Role::Observer).starts_with("refused: agent d is an observer")
     );
     assert!(
-        refused(|agent| agent.life = AgentLiveness::AwayForAll(AbsenceReason::Left))
+        refused(|agent| agent.liveness = AgentLiveness::AwayForAll(AbsenceReason::Left))
             .contains("d is not alive")
     );
     assert!(refused(|agent| agent.is_leaving = true).contains("d is leaving permanently"));

@@ -436,7 +436,7 @@ impl Controller {
 
     /// Returns the clusters that this host announces as replaced by a recovery.
     fn replaced_clusters(&self, report: &HostReport) -> BTreeSet<ClusterId> {
-        // A blank host with a wrong --backup must not tell a working cluster that it has been replaced.
+        // An empty host with a wrong --backup must not tell a working cluster that it has been replaced.
         if let Some(record) = self.records.known()
             && report.generation(record).is_some()
             && !self.records.is_from_other_store()

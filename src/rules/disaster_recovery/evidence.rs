@@ -254,7 +254,7 @@ impl Evidence {
         let name = &member.name;
         let Some(peer) = self.host_of(member) else {
             let why = self.remains_of(member)?;
-            if self.has_blank_namesake(member) {
+            if self.has_empty_namesake(member) {
                 return Some(format!(
                     "{name} has a new agent and no data, which may still be in another directory, on another \
                      volume or on another machine"
@@ -278,11 +278,11 @@ impl Evidence {
     }
 
     /// Returns true if a live host with the member's name and instance reports an empty data directory.
-    fn has_blank_namesake(&self, member: &RecordedMember) -> bool {
+    fn has_empty_namesake(&self, member: &RecordedMember) -> bool {
         self.peers.values().any(|peer| {
             let is_namesake = peer.name == member.name && peer.instance == member.instance;
-            let is_blank = peer.report.server == ServerState::Stopped && peer.report.data.is_none();
-            is_namesake && is_blank
+            let is_empty = peer.report.server == ServerState::Stopped && peer.report.data.is_none();
+            is_namesake && is_empty
         })
     }
 

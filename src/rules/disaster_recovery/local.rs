@@ -158,19 +158,19 @@ impl LocalHost {
 
         let report = self.report(Some(record));
         let has_recorded_data = report.generation(record).is_some();
-        let is_blank = report.data.is_none();
+        let is_empty = report.data.is_none();
         let knows_other_cluster = self
             .cluster_id
             .is_some_and(|id| record.generation(id).is_none());
 
-        // An order for a recovery stops every host with data of the recorded cluster, and holds back every blank host
+        // An order for a recovery stops every host with data of the recorded cluster, and holds back every empty host
         // that knows no other cluster. A voter that still has a leader keeps running, because it shows that the
         // recovery is not needed, unless the operator has ordered the recovery despite that leader.
         if let Some(order) = &record.order {
             if report.is_serving(record) && !order.overrules(self.node) {
                 return Duty::default();
             }
-            let is_involved = has_recorded_data || (is_blank && !knows_other_cluster);
+            let is_involved = has_recorded_data || (is_empty && !knows_other_cluster);
             if is_involved {
                 return Duty::held(Hold::Recovering, self.stop_if_running());
             }
@@ -182,7 +182,7 @@ impl LocalHost {
 
         // No second cluster may be bootstrapped beside the recorded one.
         let lacks_cluster = self.cluster_id.is_none_or(|id| record.is_replaced(id));
-        let is_bootstrapping_other = knows_other_cluster && !self.is_cluster_confirmed && is_blank;
+        let is_bootstrapping_other = knows_other_cluster && !self.is_cluster_confirmed && is_empty;
         if lacks_cluster || is_bootstrapping_other {
             return Duty::held(Hold::ClusterExists, None);
         }

@@ -527,7 +527,7 @@ impl Model {
     }
 
     fn faults(&self, host: &Host) -> [(&'static str, Host); 4] {
-        let blank = Host {
+        let empty = Host {
             data: None,
             staged: None,
             is_running: false,
@@ -544,10 +544,10 @@ impl Model {
                 Host {
                     place: Place::Destroyed,
                     seen: 0,
-                    ..blank.clone()
+                    ..empty.clone()
                 },
             ),
-            ("loses its disk", blank),
+            ("loses its disk", empty),
             (
                 "is partitioned",
                 Host {
@@ -682,7 +682,7 @@ fn initial_world(hosts: [(Place, Option<u64>); HOSTS]) -> World {
 }
 
 const GONE: (Place, Option<u64>) = (Place::Destroyed, None);
-const BLANK: (Place, Option<u64>) = (Place::Connected, None);
+const EMPTY: (Place, Option<u64>) = (Place::Connected, None);
 
 fn check(
     voters: &'static [usize],
@@ -718,7 +718,7 @@ fn partition_is_not_proof() {
     let away = (Place::Partitioned, Some(2));
     check(
         &[0, 1, 2],
-        [away, away, GONE, BLANK],
+        [away, away, GONE, EMPTY],
         Mutant::TimeoutIsProof,
         "a second cluster",
     );
@@ -728,7 +728,7 @@ fn partition_is_not_proof() {
 fn kept_volume_is_waited_for() {
     check(
         &[0, 1, 2],
-        [(Place::Detached, Some(3)), GONE, GONE, BLANK],
+        [(Place::Detached, Some(3)), GONE, GONE, EMPTY],
         Mutant::IgnoresKeptVolumes,
         "a better copy",
     );
@@ -738,7 +738,7 @@ fn kept_volume_is_waited_for() {
 fn voter_that_the_store_missed_is_found() {
     check(
         &[3],
-        [GONE, GONE, BLANK, (Place::Partitioned, Some(2))],
+        [GONE, GONE, EMPTY, (Place::Partitioned, Some(2))],
         Mutant::TrustsRecordedMembers,
         "a second cluster",
     );
@@ -748,7 +748,7 @@ fn voter_that_the_store_missed_is_found() {
 fn wrong_data_directory_is_not_proof() {
     check(
         &[0, 1, 2],
-        [(Place::Connected, Some(3)), GONE, GONE, BLANK],
+        [(Place::Connected, Some(3)), GONE, GONE, EMPTY],
         Mutant::IgnoresPaths,
         "a better copy",
     );
@@ -764,7 +764,7 @@ fn path_that_no_longer_leads_to_the_data_is_not_proof() {
         let world = World {
             misdirection,
             faults_left: 0,
-            ..initial_world([(Place::Connected, Some(3)), GONE, GONE, BLANK])
+            ..initial_world([(Place::Connected, Some(3)), GONE, GONE, EMPTY])
         };
         check_from(&[0, 1, 2], world, mutant, "a better copy");
     }
@@ -774,7 +774,7 @@ fn path_that_no_longer_leads_to_the_data_is_not_proof() {
 fn only_one_recovery_wins() {
     check(
         &[0, 1, 2],
-        [GONE, GONE, BLANK, BLANK],
+        [GONE, GONE, EMPTY, EMPTY],
         Mutant::UnconditionalWrite,
         "a second cluster",
     );
@@ -784,7 +784,7 @@ fn only_one_recovery_wins() {
 fn stopped_member_stays_stopped() {
     check(
         &[3],
-        [GONE, GONE, BLANK, (Place::Connected, Some(1))],
+        [GONE, GONE, EMPTY, (Place::Connected, Some(1))],
         Mutant::ForgetsRecordOnRestart,
         "a second cluster",
     );
@@ -795,7 +795,7 @@ fn most_advanced_copy_is_chosen() {
     let hosts = [
         (Place::Connected, Some(1)),
         GONE,
-        BLANK,
+        EMPTY,
         (Place::Connected, Some(3)),
     ];
     check(&[0, 1, 2], hosts, Mutant::IgnoresIndexes, "a better copy");
@@ -806,7 +806,7 @@ fn last_report_of_a_failed_voter_cancels_nothing() {
     for requests_left in [None, Some(1)] {
         let mut world = World {
             requests_left,
-            ..initial_world([GONE, GONE, (Place::Connected, Some(3)), BLANK])
+            ..initial_world([GONE, GONE, (Place::Connected, Some(3)), EMPTY])
         };
         world.hosts[2].has_stale_report = true;
         check_from(
@@ -824,7 +824,7 @@ fn majority_that_reaches_the_store_objects_to_a_request() {
     let world = World {
         requests_left: Some(1),
         faults_left: 1,
-        ..initial_world([away, away, GONE, BLANK])
+        ..initial_world([away, away, GONE, EMPTY])
     };
     check_from(
         &[0, 1, 2],
@@ -837,7 +837,7 @@ fn majority_that_reaches_the_store_objects_to_a_request() {
 #[test]
 fn twin_does_not_replace_a_cluster_that_lacks_its_store() {
     let away = (Place::Partitioned, Some(2));
-    let mut world = initial_world([away, away, GONE, BLANK]);
+    let mut world = initial_world([away, away, GONE, EMPTY]);
     (world.requests_left, world.names_cluster, world.faults_left) = (Some(1), false, 0);
     world.hosts[..2]
         .iter_mut()
@@ -893,7 +893,7 @@ fn undo_has_the_most_advanced_copy() {
         GONE,
         (Place::Connected, Some(4)),
         (Place::Connected, Some(3)),
-        BLANK,
+        EMPTY,
     ]);
     (world.requests_left, world.names_backup, world.faults_left) = (Some(1), true, 1);
     world.hosts[1..3]
@@ -909,7 +909,7 @@ fn undo_has_the_most_advanced_copy() {
 
 #[test]
 fn leader_that_cannot_read_the_store_refutes_through_gossip() {
-    let mut world = initial_world([GONE, GONE, (Place::Connected, Some(3)), BLANK]);
+    let mut world = initial_world([GONE, GONE, (Place::Connected, Some(3)), EMPTY]);
     let order = Some(Order {
         requested_at: Some(String::new()),
         ..Order::default()
@@ -940,7 +940,7 @@ fn replaced_majority_stops_without_reading_the_store() {
             },
             (Place::Connected, Some(2)),
         );
-        let mut world = initial_world([GONE, old, old, BLANK]);
+        let mut world = initial_world([GONE, old, old, EMPTY]);
         world.records.push(world.records[0].clone());
         world.records[1]
             .generations
@@ -958,7 +958,7 @@ fn replaced_majority_stops_without_reading_the_store() {
 #[test]
 fn empty_learner_of_a_later_generation_is_no_copy() {
     let (mut world, successor) = (
-        initial_world([GONE, GONE, GONE, BLANK]),
+        initial_world([GONE, GONE, GONE, EMPTY]),
         ClusterId::from([0xEE; 16]),
     );
     world.records[0].generations.push([successor].into());

@@ -34,7 +34,7 @@ pub(super) struct Reader<'a> {
     /// The cluster that the agent knows.
     pub(super) cluster_id: Option<ClusterId>,
     /// True if the local server has reported that it has no data.
-    pub(super) is_blank: bool,
+    pub(super) is_empty: bool,
     /// The tokens of the records that the other agents obey.
     pub(super) tokens: BTreeSet<u64>,
 }
@@ -80,7 +80,7 @@ impl StoreHead {
 
     /// Returns the store's cluster if it is not that of the calling host, which knows the clusters `own`.
     ///
-    /// If the host knows clusters, the store is its own if the record or a backup names one of them. A blank host knows
+    /// If the host knows clusters, the store is its own if the record or a backup names one of them. An empty host knows
     /// none, so its `deployment` is compared instead: it may have new seeds or a new gossip key, but not both.
     pub fn other_owner(
         &self,
@@ -210,7 +210,7 @@ impl Reader<'_> {
 
         // The store is empty or belongs to this cluster. Only a host that is not known to be blank puts its record
         // back. Any other forgets its record, and obeys the next one that it reads.
-        if rewritable.is_some() && !self.is_blank {
+        if rewritable.is_some() && !self.is_empty {
             Interpretation::Rewrite
         } else {
             Interpretation::Empty

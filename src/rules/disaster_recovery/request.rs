@@ -118,7 +118,7 @@ impl Request {
         let Peer { name, report, .. } = &peers[&source.node];
         if reinstate.is_some() && !report.can_prepare {
             return Err(format!(
-                "{name} has the best copy, but cannot reinstate it: start its server through `chronik-agent exec`"
+                "{name} has the best copy, but cannot reinstate it: its server does not run under `exec`"
             ));
         }
 

@@ -36,8 +36,8 @@ pub fn direct_launcher(
     by: &Author,
     now: Instant,
 ) -> Option<Task> {
-    // `founding()` is bootstrap's status. An agent that knows no cluster has no task for the launcher.
-    let cluster = machine.founding().cluster.clone()?;
+    // `initial_config()` is bootstrap's status. An agent that knows no cluster has no task for the launcher.
+    let cluster = machine.bootstrap_status().cluster.clone()?;
     let staged = launcher
         .staged
         .as_ref()
@@ -67,7 +67,7 @@ pub fn direct_launcher(
     let Some(staged) = staged.filter(|staged| staged.restoration.order == order) else {
         // The restore advances the revision once per generation, beyond any that clients have seen. Data of a cluster
         // that has already been replaced is one generation further back.
-        let is_replaced = machine.founding().replaced_data().is_some();
+        let is_replaced = machine.bootstrap_status().replaced_data().is_some();
         return Some(Task::Stage(Restoration {
             order,
             backup: None,
@@ -97,7 +97,7 @@ fn adopt(machine: &mut Machine, old: &Cluster, new: ClusterId, by: &Author, now:
 
     // The old servers' data may name the cluster by another id than the agents do.
     let mut replaced = BTreeSet::from([old.id]);
-    let holders = machine.founding().holders.clone();
+    let holders = machine.bootstrap_status().holders.clone();
     for server_id in holders.keys() {
         if let Some(cluster_id) = machine.bootstrap().cluster_of(server_id)
             && cluster_id != new

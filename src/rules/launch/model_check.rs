@@ -292,7 +292,7 @@ impl Host {
     }
 
     /// Returns what the agent knows about the data's former host, and about its own.
-    fn knowledge(&self, mutant: MoveMutant) -> (FormerHost, Local) {
+    fn replicated_state(&self, mutant: MoveMutant) -> (FormerHost, Local) {
         let departure = match self.origin {
             None | Some(Origin::Silent) => None,
             Some(Origin::ShuttingDown) => Some(Departure::ShuttingDown),
@@ -354,7 +354,7 @@ impl Host {
 
     fn check(&self, check: Check, facts: &mut Facts, move_mutant: MoveMutant) {
         let data = self.volumes[self.mounted];
-        let (former, local) = self.knowledge(move_mutant);
+        let (former, local) = self.replicated_state(move_mutant);
         match check {
             Check::Disk => {
                 let resume = |id: u8| Resume {

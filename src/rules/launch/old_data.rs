@@ -190,7 +190,7 @@ impl Evidence {
             let is_up = if has_index {
                 response.applied.is_some()
             } else {
-                response.member.founding.server_up == Some(true)
+                response.member.bootstrap.server_up == Some(true)
             };
             if response.has_begun && is_up && holds_data(response.member.id) {
                 running.push(response.member.name.to_string());

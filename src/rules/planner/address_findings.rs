@@ -143,12 +143,12 @@ impl StaleServer<'_> {
         let guard = self.guard;
         let inputs = guard.observer.inputs;
         // Any server of an adopted cluster may be a founder.
-        let founding = inputs.cluster.founding.as_ref();
+        let initial_config = inputs.cluster.initial_config.as_ref();
 
         guard.observation.voters().any(|(id, voter)| {
             let has_moved = self.moved.iter().any(|peer| peer.id == id);
-            let is_founder =
-                founding.is_none_or(|founding| founding.ids().any(|id| Some(id) == voter.node));
+            let is_founder = initial_config
+                .is_none_or(|initial_config| initial_config.ids().any(|id| Some(id) == voter.node));
             let has_data = guard
                 .start(voter)
                 .is_some_and(|start| start.is_supervised && !start.is_settling);

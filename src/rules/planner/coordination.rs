@@ -143,7 +143,7 @@ impl Coordination {
             let with_server = others
                 .iter()
                 .copied()
-                .filter(|agent| agent.founding.attestation != Attestation::Silent);
+                .filter(|agent| agent.bootstrap.attestation != Attestation::Silent);
             queue.extend(with_server.take(MOST / 2));
         }
         // A survey also delivers the verdict, so the reporting or leader's agent adds a batch of the other agents. An

@@ -91,7 +91,7 @@ impl<'a> Observer<'a> {
     }
 
     /// Returns the operator's settings and the number of founders. The present voters stand for the founders if the
-    /// founding is not recorded. Automatic replacement is off if the agents cannot change this server's members.
+    /// initial configuration is not recorded. Automatic replacement is off if the agents cannot change this server's members.
     fn settings(&self) -> Settings {
         let Inputs {
             server,
@@ -100,8 +100,8 @@ impl<'a> Observer<'a> {
             ..
         } = self.inputs;
         // For a server without learners, the number of founders is the default for `--voters`.
-        let founders = match &cluster.founding {
-            Some(founding) => founding.founders().len(),
+        let founders = match &cluster.initial_config {
+            Some(initial_config) => initial_config.founders().len(),
             None => cluster.voters.len(),
         };
         let can_change_members = server.abilities.changes.is_some();
@@ -156,8 +156,10 @@ impl<'a> Observer<'a> {
         };
 
         // `Divergence::restrict` fills in `disputed` if the members' data differs.
-        let mut safeguards = Safeguards::default();
-        safeguards.replication_pending = self.evidence.placement.pending.clone();
+        let mut safeguards = Safeguards {
+            replication_pending: self.evidence.placement.pending.clone(),
+            ..Safeguards::default()
+        };
 
         // The rules allow a change only if it is safe whether these voters are up or down.
         for id in self.voters_in_states(observation, &[MemberState::Unknown]) {
@@ -211,7 +213,7 @@ impl<'a> Observer<'a> {
 
             if let Some(agent) = self.inputs.agents.members.get(&node)
                 && agent.status == MemberStatus::Left
-                && agent.founding.server_up == Some(false)
+                && agent.bootstrap.server_up == Some(false)
             {
                 facts.shut_down.insert(node);
             }
@@ -266,11 +268,11 @@ impl<'a> Observer<'a> {
             }
         }
 
-        let mut layout = LayoutInputs::default();
-        layout.zones = zones;
-        layout.leader = leader;
-        layout.shrink_targets = shrink_targets;
-        layout
+        LayoutInputs {
+            zones,
+            leader,
+            shrink_targets,
+        }
     }
 
     /// Returns the agents whose empty servers must not be added now, each with the reason: a split brain, or the host
@@ -319,13 +321,13 @@ impl<'a> Observer<'a> {
         let agents = self.inputs.agents;
         let ours = self.inputs.cluster.id;
         let joiner = agents.members.get(&node);
-        if joiner.is_some_and(|agent| agent.founding.cluster_id == Some(ours)) {
+        if joiner.is_some_and(|agent| agent.bootstrap.cluster_id == Some(ours)) {
             return false;
         }
 
         agents
             .active()
-            .any(|agent| agent.founding.cluster_id.is_some_and(|id| id != ours))
+            .any(|agent| agent.bootstrap.cluster_id.is_some_and(|id| id != ours))
     }
 
     /// Returns the agents whose servers can be repaired by starting them again without their data.
@@ -414,7 +416,7 @@ impl<'a> Observer<'a> {
             .node
             .and_then(|node| self.inputs.agents.members.get(&node));
         agent.is_some_and(|agent| {
-            agent.status.is_active() && agent.founding.attestation == Attestation::Blank
+            agent.status.is_active() && agent.bootstrap.attestation == Attestation::Empty
         })
     }
 
@@ -496,24 +498,24 @@ impl<'a> Observer<'a> {
     /// repair.
     fn repair_inputs(&self, observation: &ClusterObservation) -> RepairInputs {
         let agents = self.inputs.agents;
-        // `Blank` is an agent's statement in gossip that its server has no data.
+        // `Empty` is an agent's statement in gossip that its server has no data.
         let empty = agents
             .members
             .values()
-            .filter(|agent| agent.founding.attestation == Attestation::Blank);
+            .filter(|agent| agent.bootstrap.attestation == Attestation::Empty);
 
-        let mut repair = RepairInputs::default();
-        repair.is_timeout_explicit = self.inputs.desired.is_timeout_explicit;
-        repair.empty_servers = empty.map(|agent| agent.id).collect();
-        repair.auto_replace = self.auto_replace(observation);
-        repair.terminated = self.inputs.terminated.clone();
-        repair.unhealthy = self.inputs.unhealthy.clone();
-        repair.in_unreachable_datacenter = datacenter::unreachable(agents)
-            .values()
-            .flatten()
-            .map(|agent| agent.id)
-            .collect();
-        repair
+        RepairInputs {
+            is_timeout_explicit: self.inputs.desired.is_timeout_explicit,
+            empty_servers: empty.map(|agent| agent.id).collect(),
+            auto_replace: self.auto_replace(observation),
+            terminated: self.inputs.terminated.clone(),
+            unhealthy: self.inputs.unhealthy.clone(),
+            in_unreachable_datacenter: datacenter::unreachable(agents)
+                .values()
+                .flatten()
+                .map(|agent| agent.id)
+                .collect(),
+        }
     }
 
     /// Returns an agent's report on its host in this round.
@@ -644,7 +646,7 @@ impl<'a> Observer<'a> {
 
         Agent {
             name: self.name(node).unwrap_or_else(|| node.to_string()),
-            life: self.liveness(node),
+            liveness: self.liveness(node),
             role: gossiped.map_or(Role::Server, |agent| agent.role),
             server,
             // With a gossip key, a response to the survey proves that the agent belongs to this cluster.

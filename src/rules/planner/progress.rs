@@ -209,7 +209,7 @@ impl Progress {
         let member = inputs.server.members.get(id);
         let agent = member.and_then(|member| inputs.agent_of(member));
         let is_announced_up = agent.is_some_and(|agent| {
-            agent.status.is_active() && agent.founding.server_up == Some(true)
+            agent.status.is_active() && agent.bootstrap.server_up == Some(true)
         });
         let heard_at = self.members.get(id).and_then(|progress| progress.heard_at);
         let was_just_heard = heard_at.is_some_and(|at| inputs.now < at + TIMEOUT_GRACE);
@@ -645,7 +645,7 @@ fn judge_without_index(
 /// its server is up, or if the last that it announced was that the server is not up.
 fn owes_index(member: &ListedMember, inputs: &Inputs<'_>) -> bool {
     if let Some(agent) = inputs.agent_of(member)
-        && let Some(is_up) = agent.founding.server_up
+        && let Some(is_up) = agent.bootstrap.server_up
         && (agent.status.is_active() || !is_up)
     {
         return true;
@@ -655,7 +655,7 @@ fn owes_index(member: &ListedMember, inputs: &Inputs<'_>) -> bool {
     inputs
         .agents
         .active()
-        .filter(|agent| agent.founding.server_up == Some(false))
+        .filter(|agent| agent.bootstrap.server_up == Some(false))
         .any(|agent| inputs.is_at_address_of(agent.id, member))
 }
 
@@ -673,7 +673,7 @@ fn may_be_copying(member: &ListedMember, inputs: &Inputs<'_>, evidence: &Evidenc
     // `server_up` is what the agent says in gossip about its own server.
     let is_announced_up = inputs
         .agent_of(member)
-        .is_some_and(|agent| agent.founding.server_up == Some(true));
+        .is_some_and(|agent| agent.bootstrap.server_up == Some(true));
     let is_running = inputs.is_active(node) && is_announced_up;
     let reports_no_index = evidence
         .reports
@@ -749,7 +749,7 @@ fn answers(
         let is_up = if has_index {
             true
         } else {
-            agent.founding.server_up?
+            agent.bootstrap.server_up?
         };
 
         // An agent's "down" does not override an inconclusive probe, because it may have failed for the same

@@ -81,7 +81,7 @@ impl NewVoter {
         let cluster = bootstrap.cluster.as_ref()?;
         let agent = membership.members.get(&joiner)?;
         let is_second_voter = cluster.voters.len() == 2 && cluster.has_voter(joiner);
-        if !is_second_voter || agent.founding.server_up == Some(true) {
+        if !is_second_voter || agent.bootstrap.server_up == Some(true) {
             return None;
         }
         self.0 = Some(joiner);

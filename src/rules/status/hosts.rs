@@ -251,9 +251,9 @@ impl HostState {
             self.remark(HostHealth::Failing, remark);
         }
 
-        if member.founding.server_up == Some(false) {
+        if member.bootstrap.server_up == Some(false) {
             // An empty server without a vote waits until the cluster needs it.
-            if member.founding.attestation == Attestation::Blank {
+            if member.bootstrap.attestation == Attestation::Empty {
                 self.set_server(ServerSummary::NotStarted, HostHealth::Ok);
             } else {
                 self.set_server(ServerSummary::Down, HostHealth::Failing);

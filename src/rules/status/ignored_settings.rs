@@ -32,8 +32,8 @@ fn bootstrap_expect(situation: &Situation<'_>, cluster: &Cluster) -> Option<Prob
         resizing_advice(situation, cluster, expected)?
     } else {
         // A server's cluster grows beyond the value with which it began. After an override, that value is unknown.
-        let founding = cluster.founding.as_ref()?;
-        if founding.operator().is_some() || founding.founders().len() == expected {
+        let initial_config = cluster.initial_config.as_ref()?;
+        if initial_config.operator().is_some() || initial_config.founders().len() == expected {
             return None;
         }
         if facts.server.is_some() {

@@ -180,7 +180,7 @@ fn host_condition(
         )
     } else {
         // A non-voter matters only if nothing is replicated: clients may still reach a former voter that holds data.
-        let has_data = agent.founding.attestation == Attestation::HoldsData;
+        let has_data = agent.bootstrap.attestation == Attestation::HoldsData;
         has_data && condition.code == Code::LocalServer && situation.replicates_nothing()
     };
     Some(problem)

@@ -238,7 +238,7 @@ impl<'a> ReasonContext<'a> {
         let me = self.membership.members.get(&self.me)?;
         // An agent without --bootstrap-expect has no settings that the others could be told to match.
         let expect = me.expect?;
-        let flag = if me.founding.named.is_some() {
+        let flag = if me.bootstrap.named.is_some() {
             "the same --founders".to_owned()
         } else {
             format!("--bootstrap-expect {expect}")
@@ -253,9 +253,9 @@ impl<'a> ReasonContext<'a> {
             }
             if peer.role == Role::Observer {
                 observers.push(peer.name.as_str());
-            } else if peer.expect != me.expect || peer.founding.named != me.founding.named {
+            } else if peer.expect != me.expect || peer.bootstrap.named != me.bootstrap.named {
                 with_other_settings.push(peer.name.as_str());
-            } else if peer.founding.attestation == Attestation::HoldsData {
+            } else if peer.bootstrap.attestation == Attestation::HoldsData {
                 with_data.push(peer.name.as_str());
             }
         }

@@ -308,7 +308,7 @@ impl<'a> Situation<'a> {
             return false;
         }
 
-        let is_empty = agent.founding.attestation == Attestation::Blank;
+        let is_empty = agent.bootstrap.attestation == Attestation::Empty;
         let member = self
             .facts
             .verdict

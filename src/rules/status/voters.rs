@@ -419,7 +419,7 @@ impl Facts<'_> {
 
 /// Returns whether an agent says that its server is up. That is not believed of a server that it also calls slow.
 fn reported_up(agent: &Member, condition: Option<&Condition>) -> Option<bool> {
-    let is_up = agent.founding.server_up?;
+    let is_up = agent.bootstrap.server_up?;
     let is_slow = condition.is_some_and(|condition| condition.code == Code::ServerSlow);
     if is_up && is_slow { None } else { Some(is_up) }
 }

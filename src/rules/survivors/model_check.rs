@@ -140,7 +140,9 @@ fn divergence_holds(trace: &[Step], mutant: Option<Mutant>) -> bool {
                     MemberStatus::Alive
                 };
                 let differs = is_recovered && !knows && mutant != Some(Mutant::ContactSuffices);
-                Arc::make_mut(&mut survivor.metadata).founding.knowledge = differs.then_some(1);
+                Arc::make_mut(&mut survivor.metadata)
+                    .bootstrap
+                    .replicated_state = differs.then_some(1);
                 let voters = if knows {
                     1..2
                 } else {
@@ -155,7 +157,7 @@ fn divergence_holds(trace: &[Step], mutant: Option<Mutant>) -> bool {
                 let cluster = Cluster {
                     voters: voters.map(voter).collect(),
                     id: [1; 16].into(),
-                    founding: None,
+                    initial_config: None,
                     config_index: 1,
                     established: true,
                 };
@@ -190,7 +192,7 @@ fn id(number: u8) -> NodeId {
 
 fn member(number: u8, (_, position, runs): Disk) -> Member {
     let mut metadata = Metadata::placeholder(id(number));
-    metadata.founding.server_up = Some(runs);
+    metadata.bootstrap.server_up = Some(runs);
     ReservedTag::Position.write(
         &mut metadata.tags,
         position.map(Position::encode).as_deref(),

@@ -91,7 +91,7 @@ impl Position {
     /// Returns the position that this agent announces for its server. Returns `None` if there is no established
     /// cluster, if the server follows that cluster's leader, or if the server is empty and not a voter.
     pub fn own(machine: &Machine, server: LocalServer<'_>) -> Option<Self> {
-        let status = machine.founding();
+        let status = machine.bootstrap_status();
         let cluster = status
             .cluster
             .as_ref()
@@ -110,7 +110,7 @@ impl Position {
             return is_second_cluster.then_some(Self::SecondCluster);
         }
 
-        let is_empty = machine.gossip().own_metadata().founding.attestation == Attestation::Blank;
+        let is_empty = machine.gossip().own_metadata().bootstrap.attestation == Attestation::Empty;
         if is_empty && !cluster.has_voter(machine.me().id) {
             return None;
         }
@@ -172,7 +172,8 @@ impl Outlived {
                 None => true,
                 // Contact returns before the news of a recovery arrives, so the replicated state must match too.
                 Some(agent) => {
-                    self.0.contains(&id) && agent.founding.knowledge != me.founding.knowledge
+                    self.0.contains(&id)
+                        && agent.bootstrap.replicated_state != me.bootstrap.replicated_state
                 }
             };
             if is_outlived {

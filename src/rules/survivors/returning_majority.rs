@@ -79,5 +79,5 @@ fn is_intact(voter: &Voter, machine: &Machine) -> bool {
         Position::of(agent),
         Some(Position::NoData | Position::Unmounted)
     );
-    agent.status.is_active() && agent.founding.attestation == Attestation::HoldsData && is_usable
+    agent.status.is_active() && agent.bootstrap.attestation == Attestation::HoldsData && is_usable
 }

@@ -258,7 +258,7 @@ impl Ejected {
 fn is_still_ejected(id: NodeId, membership: &Membership, status: &Status) -> bool {
     if let Some(member) = membership.members.get(&id) {
         let has_agent_again = member.status == MemberStatus::Alive
-            && member.founding.attestation != Attestation::Silent;
+            && member.bootstrap.attestation != Attestation::Silent;
         return announces_ejection(member) || !has_agent_again;
     }
 

@@ -76,8 +76,8 @@ impl Roster {
             };
             // The last report of an agent that has failed or left may be out of date, so it is not used.
             if agent.status.is_active() {
-                host.is_empty = agent.founding.attestation == Attestation::Blank;
-                host.is_running = agent.founding.server_up == Some(true);
+                host.is_empty = agent.bootstrap.attestation == Attestation::Empty;
+                host.is_running = agent.bootstrap.server_up == Some(true);
             }
             self.hosts.insert(address, host);
         }

@@ -1069,7 +1069,7 @@ fn two_clusters_ends_by_resolving_them() {
     let message = await_reason_message(&split.outsider, "two_clusters");
     await_decision(&split.outsider, "conflict");
     assert!(split.outsider.log().contains(&format!(
-        "ERROR chronik_node::notice: {message} event=\"conflict\""
+        "ERROR chronik_agent::notice: {message} event=\"conflict\""
     )));
 
     assert!(

@@ -232,9 +232,9 @@ impl BootstrapFaultRun {
             let may_be_misconfigured = self
                 .world
                 .record(node)
-                .founding
-                .knowledge
-                .foundings
+                .bootstrap
+                .replicated_state
+                .initial_configs
                 .is_empty()
                 && node == self.nodes[0];
             if may_be_misconfigured || (gone > 0 && self.rng.random_bool(0.3)) {

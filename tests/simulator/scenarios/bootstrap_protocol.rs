@@ -192,12 +192,12 @@ fn founder_crash_during_bootstrap_does_not_block_others() {
             world.run_for(Duration::from_millis(1));
             let accepted = nodes
                 .iter()
-                .find_map(|node| world.record(*node).founding.accepted.clone());
+                .find_map(|node| world.record(*node).bootstrap.accepted.clone());
             if let Some(proposal) = accepted {
                 break proposal;
             }
         };
-        let founder_id = proposal.founding.founders()[0].id;
+        let founder_id = proposal.initial_config.founders()[0].id;
         let founder = nodes.iter().find(|node| world.id(**node) == founder_id);
 
         world.crash(*founder.unwrap());

@@ -150,7 +150,13 @@ impl SoakRun {
             log,
         };
 
-        let cluster = soak.world.machine(0).founding().cluster.clone().unwrap();
+        let cluster = soak
+            .world
+            .machine(0)
+            .bootstrap_status()
+            .cluster
+            .clone()
+            .unwrap();
         let is_voter = |node: &HostIndex| {
             cluster
                 .voters

@@ -35,7 +35,7 @@ pub(super) fn cluster(count: usize, seed: u64) -> (Simulation, Vec<HostIndex>) {
 fn established(world: &Simulation, node: HostIndex) -> Option<ClusterId> {
     world
         .machine(node)
-        .founding()
+        .bootstrap_status()
         .cluster
         .as_ref()
         .filter(|cluster| cluster.established)
@@ -61,16 +61,16 @@ fn observers_follow_the_servers_and_announce_the_cluster_only_without_them() {
     let id = bootstrap(&mut world, &nodes);
     let (servers, observers) = nodes.split_at(3);
     let announced =
-        |world: &Simulation, node: HostIndex| world.member(observers[0], node).unwrap().founding;
+        |world: &Simulation, node: HostIndex| world.member(observers[0], node).unwrap().bootstrap;
 
     world.run_for(30 * SECOND);
     for &observer in observers {
         let summary = announced(&world, observer);
         assert_eq!(summary.cluster_id, None, "n{observer}");
-        assert_eq!(summary.knowledge, None, "n{observer}");
+        assert_eq!(summary.replicated_state, None, "n{observer}");
         assert_eq!(
-            world.record(observer).founding.knowledge,
-            world.record(servers[0]).founding.knowledge,
+            world.record(observer).bootstrap.replicated_state,
+            world.record(servers[0]).bootstrap.replicated_state,
             "n{observer}"
         );
     }
@@ -82,7 +82,7 @@ fn observers_follow_the_servers_and_announce_the_cluster_only_without_them() {
     for &observer in observers {
         let summary = announced(&world, observer);
         assert_eq!(summary.cluster_id, Some(id), "n{observer}");
-        assert!(summary.knowledge.is_some(), "n{observer}");
+        assert!(summary.replicated_state.is_some(), "n{observer}");
     }
 }
 
@@ -115,7 +115,7 @@ fn observers_stop_a_second_bootstrap_after_all_servers_are_wiped() {
                 // A second bootstrap would have given the servers a new cluster id.
                 let known = world
                     .machine(*server)
-                    .founding()
+                    .bootstrap_status()
                     .cluster
                     .as_ref()
                     .map(|cluster| cluster.id);

@@ -363,7 +363,12 @@ impl Fleet {
 
     fn report_voters(&mut self) {
         let leader = self.voters[1];
-        let cluster = self.world.machine(leader).founding().cluster.as_ref();
+        let cluster = self
+            .world
+            .machine(leader)
+            .bootstrap_status()
+            .cluster
+            .as_ref();
         let ids = self.voters.iter().map(|voter| self.world.id(*voter));
         let report = EstablishedReport {
             cluster_id: cluster.unwrap().id,
@@ -390,7 +395,13 @@ impl Fleet {
 
     /// Agents whose digests differ would exchange their states for ever.
     fn assert_one_digest(&self) {
-        let digest_of = |host| self.world.gossip(host).own_metadata().founding.knowledge;
+        let digest_of = |host| {
+            self.world
+                .gossip(host)
+                .own_metadata()
+                .bootstrap
+                .replicated_state
+        };
         for voter in &self.voters {
             assert_eq!(digest_of(*voter), digest_of(self.voters[0]));
         }
@@ -401,7 +412,7 @@ impl Fleet {
     }
 
     fn knows_voters(&self, host: HostIndex) -> bool {
-        let Some(cluster) = &self.world.machine(host).founding().cluster else {
+        let Some(cluster) = &self.world.machine(host).bootstrap_status().cluster else {
             return false;
         };
         let mut expected = self.voters.iter().map(|voter| self.world.id(*voter));
@@ -413,8 +424,8 @@ impl Fleet {
     }
 
     fn entries(&self, host: HostIndex) -> usize {
-        let state = &self.world.record(host).founding.knowledge;
+        let state = &self.world.record(host).bootstrap.replicated_state;
         let members = &self.world.machine(host).membership().members;
-        state.reports.len() + state.retired.len() + state.words.len() + members.len()
+        state.reports.len() + state.retired.len() + state.directives.len() + members.len()
     }
 }

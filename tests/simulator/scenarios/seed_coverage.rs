@@ -203,7 +203,7 @@ fn lists(world: &Simulation, reader: HostIndex, host: HostIndex) -> bool {
 fn bootstraps_within(world: &mut Simulation, limit: Duration) -> bool {
     let has_cluster = |world: &Simulation| {
         NEW.iter()
-            .any(|host| world.machine(*host).founding().cluster.is_some())
+            .any(|host| world.machine(*host).bootstrap_status().cluster.is_some())
     };
     world.run_until(limit, has_cluster).is_some()
 }

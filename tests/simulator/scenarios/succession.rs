@@ -77,7 +77,7 @@ impl Cluster {
     }
 
     fn voters_of(&self, host: HostIndex) -> BTreeSet<NodeId> {
-        let cluster = self.world.machine(host).founding().cluster.iter();
+        let cluster = self.world.machine(host).bootstrap_status().cluster.iter();
         cluster
             .flat_map(|cluster| &cluster.voters)
             .filter_map(|voter| voter.id)
@@ -187,7 +187,12 @@ fn voter_list_from_a_server_overrides_the_one_that_the_agents_chose() {
         cluster.assert_all_come_to_agree_on_three_live_voters();
 
         let only_the_reporter = BTreeSet::from([cluster.world.id(reporter)]);
-        let known_cluster = cluster.world.machine(founder).founding().cluster.as_ref();
+        let known_cluster = cluster
+            .world
+            .machine(founder)
+            .bootstrap_status()
+            .cluster
+            .as_ref();
         let report = EstablishedReport {
             cluster_id: known_cluster.unwrap().id,
             config_index: Some(0),

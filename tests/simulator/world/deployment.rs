@@ -219,7 +219,7 @@ impl Deployment {
     /// Bootstraps a cluster whose leader is host 0, and waits until its spares are ready.
     pub(crate) fn new(seed: u64, setup: &Setup) -> Self {
         record_cache::clear();
-        let mut deployment = Self::blank(seed, setup, Site::new(0));
+        let mut deployment = Self::empty(seed, setup, Site::new(0));
         deployment.form_cluster();
         deployment.setup = setup.clone();
         deployment.oracle.had_quorum.clear();
@@ -227,7 +227,7 @@ impl Deployment {
     }
 
     /// Returns a deployment in which no host has been launched.
-    pub(crate) fn blank(seed: u64, setup: &Setup, site: Site) -> Self {
+    pub(crate) fn empty(seed: u64, setup: &Setup, site: Site) -> Self {
         let mut world = Simulation::new(seed);
         world.keyring = Some(Keyring::single(Key::new([1; 32].into())));
         world.history.is_paused = true;
@@ -485,7 +485,7 @@ impl Deployment {
     }
 
     fn node_id(&self, host: HostIndex) -> NodeId {
-        self.world.record(host).founding.node_id()
+        self.world.record(host).bootstrap.node_id()
     }
 
     fn note(&mut self, event: impl std::fmt::Display) {

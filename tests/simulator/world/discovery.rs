@@ -187,7 +187,7 @@ impl Simulation {
         let seeds = &Vec::from_iter(discovery.seeds.iter().flat_map(ProviderSeeds::addrs));
         let is_requested = match process {
             SimProcess::Machine(machine) => {
-                let cluster = machine.founding().cluster.as_ref();
+                let cluster = machine.bootstrap_status().cluster.as_ref();
                 let is_voter = cluster.is_some_and(|cluster| cluster.has_voter(me))
                     && self.poll_mutant != Some(PollMutant::VoterOnStandby);
                 let (membership, quorum) = (machine.membership(), machine.quorum());

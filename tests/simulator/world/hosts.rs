@@ -27,10 +27,13 @@ impl Simulation {
             .unwrap();
         let former = host.disk.as_ref().map(|disk| disk.epoch);
         let epoch = Epoch::next(former, unix_ms);
-        let founding = host.disk.take().map(|disk| disk.founding);
-        let founding = founding.unwrap_or_else(|| BootstrapRecord::blank(NodeKey::new(&secret)));
-        let key = founding.key.clone();
-        let record = NodeRecord { epoch, founding };
+        let record = host.disk.take().map(|disk| disk.bootstrap);
+        let record = record.unwrap_or_else(|| BootstrapRecord::empty(NodeKey::new(&secret)));
+        let key = record.key.clone();
+        let record = NodeRecord {
+            epoch,
+            bootstrap: record,
+        };
         host.disk = Some(record.clone());
         host.boot += 1;
         host.next_wake = None;
@@ -69,7 +72,7 @@ impl Simulation {
             tags: tags
                 .map(|(key, value)| (key.parse().unwrap(), value))
                 .collect(),
-            founding: BootstrapSummary::default(),
+            bootstrap: BootstrapSummary::default(),
         };
         let settings = Settings {
             cluster: host.cluster.clone(),

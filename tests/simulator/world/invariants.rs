@@ -71,11 +71,11 @@ impl InvariantChecker {
     }
 
     pub(super) fn check_record(&mut self, before: &NodeRecord, after: &NodeRecord) {
-        let (was, is) = (&before.founding, &after.founding);
-        let knows = |id| is.knowledge.foundings.contains_key(id);
+        let (was, is) = (&before.bootstrap, &after.bootstrap);
+        let knows = |id| is.replicated_state.initial_configs.contains_key(id);
         let own = |record: &BootstrapRecord| {
             record
-                .knowledge
+                .replicated_state
                 .reports
                 .get(&record.node_id())
                 .map(|own| own.number)
@@ -91,15 +91,15 @@ impl InvariantChecker {
             ),
             (
                 "an initial configuration",
-                !was.knowledge.foundings.keys().all(knows),
+                !was.replicated_state.initial_configs.keys().all(knows),
             ),
             ("its latest report", own(was) > own(is)),
             (
                 "a retired node",
-                !was.knowledge
+                !was.replicated_state
                     .retired
                     .keys()
-                    .all(|id| is.knowledge.retired.contains_key(id)),
+                    .all(|id| is.replicated_state.retired.contains_key(id)),
             ),
             (
                 "the decision given to its server",

@@ -60,7 +60,7 @@ impl Simulation {
     }
 
     pub(crate) fn id(&self, node: HostIndex) -> NodeId {
-        self.hosts[node].disk.as_ref().unwrap().founding.node_id()
+        self.hosts[node].disk.as_ref().unwrap().bootstrap.node_id()
     }
 
     /// Returns a node's identity as it was before any renewal.

@@ -164,7 +164,7 @@ fn encode_peer(peer: &Peer, out: &mut impl BufMut) {
     out.put_slice(&addr.ip().octets());
     out.put_u16(addr.port());
     out.put_u64(peer.epoch().0);
-    out.put_u16(peer.bump());
+    out.put_u16(peer.rejoins());
 }
 
 fn decode_peer(bytes: &mut impl Buf) -> Result<Peer, PlainFocaCodecError> {

@@ -188,13 +188,19 @@ impl Simulation {
 
     /// Replaces a crashed host with a new one that has an empty disk.
     pub(crate) fn replace(&mut self, node: HostIndex) {
-        let key = self.hosts[node].disk.as_ref().unwrap().founding.key.clone();
+        let key = self.hosts[node]
+            .disk
+            .as_ref()
+            .unwrap()
+            .bootstrap
+            .key
+            .clone();
         self.wipe(node);
         if self.disk.keeps_id {
-            let record = bootstrap::BootstrapRecord::blank(key);
+            let record = bootstrap::BootstrapRecord::empty(key);
             self.hosts[node].disk = Some(NodeRecord {
                 epoch: chronik_core::node::Epoch(0),
-                founding: record,
+                bootstrap: record,
             });
         }
     }
@@ -258,7 +264,7 @@ impl Simulation {
     }
 
     pub(crate) fn decision(&self, node: HostIndex) -> &Decision {
-        &self.machine(node).founding().decision
+        &self.machine(node).bootstrap_status().decision
     }
 
     pub(crate) fn quorum(&self, node: HostIndex) -> &Quorum {
@@ -292,11 +298,11 @@ impl Simulation {
 
     /// True if the rollback guard holds this server back, and no majority of the voters' agents is running.
     pub(crate) fn lacks_majority(&self, node: HostIndex) -> bool {
-        let Some(cluster) = &self.machine(node).founding().cluster else {
+        let Some(cluster) = &self.machine(node).bootstrap_status().cluster else {
             return false;
         };
         let running = (0..self.hosts.len()).filter(|other| {
-            self.is_running(*other) && cluster.has_voter(self.record(*other).founding.node_id())
+            self.is_running(*other) && cluster.has_voter(self.record(*other).bootstrap.node_id())
         });
         super::invariants::is_guarded(self.reasons(node))
             && 2 * running.count() <= cluster.voters.len()
@@ -345,7 +351,7 @@ impl Simulation {
             admission: plan.admission,
             entry: plan.join_method,
             seed_gate: plan.seed_gate,
-            words: plan.directive_scope,
+            directive_scope: plan.directive_scope,
             timing: plan.timing,
         };
         let mut machine = Machine::new(gossip, config, record, rng, self.now);
@@ -418,10 +424,11 @@ impl Simulation {
         let id = self.hosts[node]
             .disk
             .as_ref()
-            .map(|disk| disk.founding.node_id());
+            .map(|disk| disk.bootstrap.node_id());
         if let (Some(SimProcess::Machine(machine)), Some(id)) = (&self.hosts[node].process, id) {
-            let index = machine.founding().index + machine.quorum().index;
-            self.invariants.check_decision(id, machine.founding());
+            let index = machine.bootstrap_status().index + machine.quorum().index;
+            self.invariants
+                .check_decision(id, machine.bootstrap_status());
             let seen = &mut self.hosts[node].decided_index;
             self.history.version += u64::from(*seen != index);
             *seen = index;
@@ -459,7 +466,7 @@ impl Simulation {
         else {
             return;
         };
-        match machine.founding().decision.clone() {
+        match machine.bootstrap_status().decision.clone() {
             Decision::Bootstrap(group) => {
                 server.cluster = Some(group.cluster_id);
                 let voters = (1_u16..)

@@ -158,7 +158,7 @@ impl DecisionContext<'_> {
         let has_initial_config = |id: &ClusterId| active.initial_config(*id).is_some();
 
         let overrides = override_proposal::accepted_overrides(
-            &saved.knowledge,
+            &saved.replicated_state,
             saved.node_id(),
             &active.directives,
         );
@@ -215,15 +215,15 @@ impl DecisionContext<'_> {
         let Self { saved, inputs, .. } = self;
         let own_expectation = inputs.config().terms.as_ref();
         let is_override = cluster
-            .founding
+            .initial_config
             .as_ref()
             .is_some_and(|initial_config| initial_config.operator().is_some());
 
-        if let Some(certificate) = saved.knowledge.foundings.get(&cluster.id) {
+        if let Some(certificate) = saved.replicated_state.initial_configs.get(&cluster.id) {
             let (_, expectation) = certificate.terms();
             return is_override || own_expectation == Some(expectation);
         }
-        let Some(initial_config) = &cluster.founding else {
+        let Some(initial_config) = &cluster.initial_config else {
             return own_expectation.is_none();
         };
 

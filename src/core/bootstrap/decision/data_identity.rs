@@ -150,7 +150,7 @@ pub(crate) fn claim(record: &BootstrapRecord, inputs: &mut DecisionInputs, obsta
 fn has_history(record: &BootstrapRecord) -> bool {
     let directives = record.active_clusters().directives;
     record.accepted_id().is_some()
-        || !record.knowledge.foundings.is_empty()
+        || !record.replicated_state.initial_configs.is_empty()
         || !directives.retired_clusters.is_empty()
 }
 

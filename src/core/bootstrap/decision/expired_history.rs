@@ -34,13 +34,13 @@ impl KnownVoters {
     pub(crate) fn of(record: &BootstrapRecord, inputs: &DecisionInputs, id: ClusterId) -> Self {
         let is_alive = |id| inputs.is_alive(id);
         let authority = record.authority();
-        let founding = authority.initial_config(id);
-        let selection = authority.select_voter_list(id, founding.as_deref(), &is_alive);
+        let initial_config = authority.initial_config(id);
+        let selection = authority.select_voter_list(id, initial_config.as_deref(), &is_alive);
         let list = selection.list.map(|list| list.group);
 
         let ids: BTreeSet<NodeId> = match list {
             Some(list) => list.voter_ids().collect(),
-            None => founding.iter().flat_map(|it| it.ids()).collect(),
+            None => initial_config.iter().flat_map(|it| it.ids()).collect(),
         };
         let alive = ids.iter().filter(|id| is_alive(**id)).count();
         Self {
@@ -63,7 +63,7 @@ pub(crate) fn unverified_removal(
         return None;
     }
 
-    let state = &record.knowledge;
+    let state = &record.replicated_state;
     let latest = state
         .server_reports()
         .filter(|(reporter, _)| !state.is_gone(**reporter))
@@ -142,7 +142,7 @@ impl AbsenceCheck {
             return false;
         };
 
-        let state = &record.knowledge;
+        let state = &record.replicated_state;
         let checkpoint = Checkpoint::of(state, cluster.id).unwrap_or_default();
         let has_missed_history = known_at_start < checkpoint.expired_through;
         // The report of an earlier agent can still show that this server has never voted.

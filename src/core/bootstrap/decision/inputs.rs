@@ -610,7 +610,7 @@ impl DecisionInputs {
         match &self.server {
             None => Attestation::Silent,
             Some(server) if server.has_state => Attestation::HoldsData,
-            Some(_) => Attestation::Blank,
+            Some(_) => Attestation::Empty,
         }
     }
 

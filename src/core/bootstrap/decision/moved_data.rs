@@ -47,7 +47,7 @@ impl<'a> MovedData<'a> {
         }
 
         let mut progress_by_agent = Vec::new();
-        for (agent, report) in record.knowledge.server_reports() {
+        for (agent, report) in record.replicated_state.server_reports() {
             if let Some(claim) = &report.holds
                 && names_local_data(claim, cluster, inputs)
             {

@@ -359,8 +359,6 @@ reasons! {
         "{why}",
         "{remedy}";
 
-    /// The local server is waiting to be added to the cluster, but has heard nothing from the leader's agent, which
-    /// adds new members.
     /// A wait that its `cause` identifies.
     Other {
         cause: WaitCause,
@@ -370,6 +368,8 @@ reasons! {
         "{sentence}",
         "{remedy}";
 
+    /// The local server is waiting to be added to the cluster, but has heard nothing from the leader's agent, which
+    /// adds new members.
     NobodyAdmits = "not_admitted",
         "the server is not among the members yet, and the leader's agent has not said why",
         "if this persists, check that a majority of the voters is running, each with --server set on its agent";

@@ -127,7 +127,7 @@ fn kept_under_same_id(record: &BootstrapRecord, own: &GroupReport) -> Option<Nod
 
     // A recovery starts a generation with the kept server as its only voter. A generation stores just a digest of its
     // voters (`named`), so the digest is computed for each known agent until one matches.
-    let mut reporters = record.knowledge.reports.keys().copied();
+    let mut reporters = record.replicated_state.reports.keys().copied();
     reporters.find(|id| newest.began_with_only(*id))
 }
 
@@ -142,7 +142,7 @@ fn kept_under_new_id(
         return None;
     }
 
-    summarize_directives(&record.knowledge.words)
+    summarize_directives(&record.replicated_state.directives)
         .find(|directive| directive.replaced_cluster() == Some(replaced))
         .map(|directive| directive.node)
 }

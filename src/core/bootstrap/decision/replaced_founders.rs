@@ -109,7 +109,7 @@ fn cannot_form(inputs: &DecisionInputs, cluster: &Cluster, voters: &[Voter]) -> 
 /// Returns this agent, and the live ones whose servers have no data either.
 fn empty_servers(inputs: &DecisionInputs) -> Vec<NodeId> {
     let peers = inputs.alive_servers();
-    let empty_peers = peers.filter(|peer| peer.attestation == Attestation::Blank);
+    let empty_peers = peers.filter(|peer| peer.attestation == Attestation::Empty);
 
     let mut ids = vec![inputs.own_entry().id];
     ids.extend(empty_peers.map(|peer| peer.founder.id));

@@ -78,7 +78,7 @@ fn describe_former_server(
             continue;
         }
 
-        for (&id, report) in record.knowledge.server_reports() {
+        for (&id, report) in record.replicated_state.server_reports() {
             // A server that has lost its data claims none, but is still counted.
             let claim = report.holds.as_ref();
             let is_of_this_cluster = claim.is_none_or(|claim| claim.cluster_id == cluster.id);
@@ -118,7 +118,7 @@ fn describe_reused_endpoint(
         let may_have_run = if let Some(id) = voter.id {
             voters.len() > 1 || !inputs.is_alive(id)
         } else {
-            let is_older_than_agents = cluster.founding.is_none();
+            let is_older_than_agents = cluster.initial_config.is_none();
             is_older_than_agents
                 || has_unknown_data_holder(cluster, record, inputs, name, address)
                 || known_agents(cluster, record, inputs)
@@ -148,7 +148,7 @@ fn has_unknown_data_holder(
     name: &EndpointName,
     address: &str,
 ) -> bool {
-    let state = &record.knowledge;
+    let state = &record.replicated_state;
     let in_gossip = inputs.known_nodes();
 
     state.server_reports().any(|(&id, report)| {
@@ -170,7 +170,7 @@ pub(crate) fn endpoints_to_report(
     inputs: &DecisionInputs,
 ) -> Option<ReportedEndpoints> {
     let me = inputs.own_entry();
-    let has_joined_later = cluster?.founding.as_ref()?.founder(me.id).is_none();
+    let has_joined_later = cluster?.initial_config.as_ref()?.founder(me.id).is_none();
     let starts_without_admission = inputs.config().entry == ServerJoinMethod::Free;
     let holds_data = record.own_data_claim().is_some() && inputs.server_holds_data();
     let history = record.start_history(cluster?.id);
@@ -209,7 +209,7 @@ pub(crate) fn known_agents<'a>(
     record: &BootstrapRecord,
     inputs: &'a DecisionInputs,
 ) -> Vec<KnownAgent<'a>> {
-    let state = &record.knowledge;
+    let state = &record.replicated_state;
     let listed: Vec<NodeId> = state
         .groups()
         .filter(|group| group.cluster_id == cluster.id)
@@ -218,7 +218,10 @@ pub(crate) fn known_agents<'a>(
 
     // Gossip comes first: it knows the address of a founder that has moved since.
     let in_gossip = inputs.known_nodes();
-    let founders = cluster.founding.iter().flat_map(InitialConfig::founders);
+    let founders = cluster
+        .initial_config
+        .iter()
+        .flat_map(InitialConfig::founders);
     let other_founders =
         founders.filter(|founder| in_gossip.iter().all(|node| node.id != founder.id));
 

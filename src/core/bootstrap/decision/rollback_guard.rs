@@ -321,7 +321,7 @@ impl RollbackGuard {
             let Some(agent) = agent_of(voter, cluster, inputs) else {
                 continue;
             };
-            if record.knowledge.is_gone(agent) {
+            if record.replicated_state.is_gone(agent) {
                 continue;
             }
             agent_count += 1;

@@ -18,7 +18,7 @@ use crate::bootstrap::{
 /// that has ever had a leader has more, and one whose join was interrupted has none.
 fn is_freshly_restored(cluster: &Cluster, inputs: &DecisionInputs) -> bool {
     let founders = cluster
-        .founding
+        .initial_config
         .as_ref()
         .map_or(0, |initial_config| initial_config.founders().len());
     let members = founders.max(cluster.voters.len()) as u64;

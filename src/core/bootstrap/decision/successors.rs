@@ -19,7 +19,7 @@ impl Successors {
     pub(crate) fn apply_to(&self, cluster: &Cluster) -> Cluster {
         Cluster {
             id: cluster.id,
-            founding: cluster.founding.clone(),
+            initial_config: cluster.initial_config.clone(),
             voters: self.voters.clone(),
             config_index: self.config_index.unwrap_or(cluster.config_index),
             established: cluster.established || self.config_index.is_some(),

@@ -24,12 +24,12 @@ pub(super) fn old_entries(
     superseded: &BTreeSet<NodeId>,
     has_cluster: bool,
 ) -> BTreeMap<EntryId, Option<NodeId>> {
-    if state.words.len().max(state.retired.len()) <= KEPT_COMMANDS {
+    if state.directives.len().max(state.retired.len()) <= KEPT_COMMANDS {
         return BTreeMap::new();
     }
 
     let mut directives = Vec::new();
-    for (id, directive) in &state.words {
+    for (id, directive) in &state.directives {
         let (subject, affects_ballots) = match &directive.said {
             DirectiveAction::Keep { .. } | DirectiveAction::Over(_) => continue,
             DirectiveAction::Forgotten(tombstone) => (Some(tombstone.id), tombstone.counts),
@@ -64,7 +64,7 @@ pub(super) fn old_entries(
 /// Returns the initial members, the authors of the reports in use, and the voters in those reports.
 fn nodes_in_use(state: &ReplicatedState, superseded: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
     let mut nodes = BTreeSet::new();
-    for certificate in state.foundings.values() {
+    for certificate in state.initial_configs.values() {
         nodes.extend(certificate.ids());
     }
 

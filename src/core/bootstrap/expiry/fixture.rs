@@ -38,7 +38,7 @@ pub(crate) struct Agent {
 
 impl Agent {
     pub(crate) fn new(host: usize, scope: DirectiveScope) -> Self {
-        Self::restart(host, scope, BootstrapRecord::blank(key(host)))
+        Self::restart(host, scope, BootstrapRecord::empty(key(host)))
     }
 
     pub(crate) fn restart(host: usize, scope: DirectiveScope, record: BootstrapRecord) -> Self {
@@ -48,7 +48,7 @@ impl Agent {
         )]
         let now = Instant::now();
         let config = Config {
-            words: scope,
+            directive_scope: scope,
             ..config(host)
         };
         let machine = Bootstrap::new(config, record, now, StdRng::seed_from_u64(7));
@@ -63,7 +63,7 @@ impl Agent {
     }
 
     pub(crate) fn state(&self) -> &ReplicatedState {
-        &self.record().knowledge
+        &self.record().replicated_state
     }
 
     /// Returns the hosts that this agent takes for the voters.
@@ -89,7 +89,7 @@ impl Agent {
     pub(crate) fn pull(&mut self, from: usize, state: &ReplicatedState) -> ReplicatedState {
         let response = ReplicatedStateResponse {
             number: self.machine.timers.state_request_nonce(id(from)),
-            knowledge: state.clone(),
+            replicated_state: state.clone(),
         };
         let sent = Message {
             cluster_name: name(),
@@ -106,7 +106,7 @@ impl Agent {
         let Body::Answer(verified) = received.body else {
             panic!("the response was dropped")
         };
-        verified.knowledge
+        verified.replicated_state
     }
 
     pub(crate) fn attest(&mut self, server: ServerReport) {

@@ -29,15 +29,16 @@ pub(crate) fn adopt_checkpoints(
         if !theirs.reports[&signer].is_within_limits() {
             continue;
         }
-        let Some(checkpoint) = merged_checkpoint(&record.knowledge, theirs, cluster_id) else {
+        let Some(checkpoint) = merged_checkpoint(&record.replicated_state, theirs, cluster_id)
+        else {
             continue;
         };
-        let is_authentic = record.words == DirectiveScope::Everywhere || is_seed;
+        let is_authentic = record.directive_scope == DirectiveScope::Everywhere || is_seed;
         if !is_authentic && !believes_unlisted_peer(record, inputs, from, cluster_id) {
             continue;
         }
 
-        let mut next = record.knowledge.clone();
+        let mut next = record.replicated_state.clone();
         checkpoint.store(&mut next, &inputs.config().cluster_name, cluster_id);
         paxos.replace_replicated_state(next);
     }
@@ -55,7 +56,7 @@ pub(crate) fn may_be_outdated(
     if cluster.has_voter(from) {
         return false;
     }
-    let Some(checkpoint) = Checkpoint::of(&record.knowledge, cluster.id) else {
+    let Some(checkpoint) = Checkpoint::of(&record.replicated_state, cluster.id) else {
         return false;
     };
 

@@ -36,21 +36,24 @@ impl<'a> CurrentCluster<'a> {
         let is_alive = |id| inputs.is_alive(id);
         let active = record.active_clusters();
         let id = cluster_selection::select_own_cluster(record, inputs, &active)?;
-        let founding = active.initial_config(id);
+        let initial_config = active.initial_config(id);
 
         let mut abandoned = BTreeSet::from_iter(active.directives.ended_clusters());
-        if let Some(operator) = founding.and_then(|founding| founding.operator()) {
+        if let Some(operator) = initial_config.and_then(|initial_config| initial_config.operator())
+        {
             abandoned.extend(&operator.overrides);
         }
         abandoned.retain(|other| !active.clusters.contains_key(other));
 
         let authority = record.authority();
-        let trusted = authority.authoritative_nodes(id, founding, &is_alive);
+        let trusted = authority.authoritative_nodes(id, initial_config, &is_alive);
         Some(Self {
             cluster: active.cluster(id, &is_alive)?,
             trusted: trusted.unwrap_or_default(),
-            list: authority.select_voter_list(id, founding, &is_alive).list,
-            trusted_lists: authority.authoritative_reports(id, founding, &is_alive),
+            list: authority
+                .select_voter_list(id, initial_config, &is_alive)
+                .list,
+            trusted_lists: authority.authoritative_reports(id, initial_config, &is_alive),
             abandoned,
         })
     }
@@ -105,7 +108,7 @@ pub(super) fn reporters(
     inputs: &DecisionInputs,
     current: Option<&CurrentCluster<'_>>,
 ) -> BTreeSet<NodeId> {
-    let state = &record.knowledge;
+    let state = &record.replicated_state;
 
     let mut superseded = BTreeSet::new();
     for (reporter, report) in state.server_reports() {

@@ -43,8 +43,8 @@ fn newcomer_learns_the_voters_from_a_state_of_fixed_size() {
             "{scope:?}"
         );
 
-        let newcomer_digest = newcomer.machine.knowledge();
-        let voter_digest = deployment.agents[0].machine.knowledge();
+        let newcomer_digest = newcomer.machine.replicated_state();
+        let voter_digest = deployment.agents[0].machine.replicated_state();
         assert_eq!(newcomer_digest, voter_digest, "{scope:?}");
     }
 }
@@ -56,7 +56,10 @@ fn young_cluster_has_the_digest_of_earlier_releases() {
     let voter = &deployment.agents[0];
 
     assert_eq!(voter.state().checkpoints().count(), 0);
-    assert_eq!(voter.machine.knowledge(), voter.state().digest(WITH_KEY));
+    assert_eq!(
+        voter.machine.replicated_state(),
+        voter.state().digest(WITH_KEY)
+    );
 }
 
 /// An earlier release kept the history of 256 successive voters. One of the last three is upgraded, and a peer then
@@ -66,17 +69,17 @@ fn full_state_shrinks_when_it_is_opened_and_stays_small_when_it_is_sent_again() 
     let [other_voter, sender, me] = [253, 254, 255];
     let full = full_state_of_earlier_release();
     assert!(full.reports.len() > REPORTS_OF_OLD_CLUSTER);
-    assert!(full.words.len() > KEPT_COMMANDS, "directives");
+    assert!(full.directives.len() > KEPT_COMMANDS, "directives");
     assert!(full.retired.len() > KEPT_COMMANDS);
     let mut record = Agent::new(me, WITH_KEY).record().clone();
-    record.knowledge = full.clone();
+    record.replicated_state = full.clone();
 
     let mut upgraded = Agent::restart(me, WITH_KEY, record);
     upgraded.see(&[other_voter, sender]);
     let shrunk = upgraded.state().clone();
 
     assert_eq!(shrunk.reports.len(), REPORTS_OF_OLD_CLUSTER);
-    assert_eq!(shrunk.words.len(), KEPT_COMMANDS);
+    assert_eq!(shrunk.directives.len(), KEPT_COMMANDS);
     assert_eq!(shrunk.retired.len(), KEPT_COMMANDS);
 
     let entries_verified = upgraded.pull(sender, &full);
@@ -103,7 +106,7 @@ fn newcomer_gets_through_a_full_state_despite_the_signature_budget() {
     }
     let left_to_verify = newcomer.pull(sender, &full);
 
-    let directives = &newcomer.state().words;
+    let directives = &newcomer.state().directives;
     assert_eq!(newcomer.voters(), last_voters);
     assert_eq!(directives.len(), KEPT_COMMANDS, "the older ones expire");
     assert_eq!(left_to_verify, ReplicatedState::default());
@@ -322,7 +325,7 @@ fn forgotten_author_of_a_wrong_list_stays_forgotten() {
         forget(voter, unrelated_host);
     }
 
-    let directives = &voter.state().words;
+    let directives = &voter.state().directives;
     assert_eq!(voter.voters(), [author, me, omitted], "the correct list");
     assert_eq!(directives.len(), KEPT_COMMANDS + 1);
     assert!(voter.state().is_forgotten(id(author)));
@@ -362,7 +365,7 @@ fn limit_is_announced_before_it_is_reached() {
     for number in 0..directive_limit * 3 / 4 {
         let abandoned = u128::from(number).to_be_bytes().into();
         add_directive(
-            &mut record.knowledge,
+            &mut record.replicated_state,
             number,
             DirectiveAction::Over(abandoned),
         );
@@ -402,7 +405,7 @@ fn list_voter_by_endpoint_of(deployment: &mut Deployment, host: usize) {
 
 /// Returns the decision for an empty server with a new node id at the endpoint of `host`.
 fn decision_for_empty_newcomer_at(deployment: &Deployment, host: usize) -> Decision {
-    let mut newcomer = Agent::restart(host, WITH_KEY, BootstrapRecord::blank(key(OUTSIDER)));
+    let mut newcomer = Agent::restart(host, WITH_KEY, BootstrapRecord::empty(key(OUTSIDER)));
     newcomer.attest(empty_server(OUTSIDER));
     deployment.inform(&mut newcomer);
     newcomer.machine.decision().clone()
@@ -411,7 +414,7 @@ fn decision_for_empty_newcomer_at(deployment: &Deployment, host: usize) -> Decis
 fn forget(agent: &mut Agent, host: usize) {
     let last = LastNodeGeneration {
         epoch: Epoch(1),
-        bump: 0,
+        rejoins: 0,
         addr: founder(host).addr,
     };
     agent
@@ -424,7 +427,9 @@ fn forget(agent: &mut Agent, host: usize) {
 /// Returns a state at the limits on reports and directives, in which each of 256 hosts has listed its two successors.
 fn full_state_of_earlier_release() -> ReplicatedState {
     let deployment = deployment_after_replacements(1, WITH_KEY);
-    let mut state = deployment.snapshots[&(0, Stage::Voter)].knowledge.clone();
+    let mut state = deployment.snapshots[&(0, Stage::Voter)]
+        .replicated_state
+        .clone();
     let first_list = state.group_of(id(0)).unwrap().clone();
 
     for host in 0..256 {
@@ -475,7 +480,9 @@ fn add_directive(state: &mut ReplicatedState, number: u64, action: DirectiveActi
             at_ms: number,
         },
     };
-    state.words.insert(directive.id(), signed(0, directive));
+    state
+        .directives
+        .insert(directive.id(), signed(0, directive));
 }
 
 fn running_voter(deployment: &mut Deployment, host: usize) -> &mut Agent {

@@ -164,7 +164,7 @@ impl Bootstrap {
         }
 
         // No report expires in a cluster that has fewer.
-        if record.knowledge.reports.len() > KEPT_REPORTS
+        if record.replicated_state.reports.len() > KEPT_REPORTS
             && self.decision().group().is_some()
             && let Some(cluster) = self.cluster()
         {

@@ -67,7 +67,7 @@ impl Bootstrap {
     }
 
     pub(crate) fn has_forget_directive(&self, id: NodeId) -> bool {
-        let mut directives = self.paxos.record().knowledge.words.values();
+        let mut directives = self.paxos.record().replicated_state.directives.values();
         directives.any(|directive| directive.said.forgets(id))
     }
 

@@ -55,7 +55,9 @@ impl Bootstrap {
     }
 
     fn other_founders(&self) -> Vec<NodeId> {
-        let Some(initial_config) = self.cluster().and_then(|cluster| cluster.founding.as_ref())
+        let Some(initial_config) = self
+            .cluster()
+            .and_then(|cluster| cluster.initial_config.as_ref())
         else {
             return Vec::new();
         };
@@ -111,9 +113,9 @@ impl Bootstrap {
             ..probe
         };
         let response = if is_own_forming_cluster && self.inputs.is_empty_and_waiting(now) {
-            Body::Blank(answer)
+            Body::Empty(answer)
         } else {
-            Body::NotBlank(answer)
+            Body::NotEmpty(answer)
         };
         self.outbox.push(from, response);
     }

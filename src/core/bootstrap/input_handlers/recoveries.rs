@@ -130,7 +130,7 @@ impl Bootstrap {
     /// Returns `None` if no recovery is pending, or if the cluster must keep its id. It must if `--cluster-id` names
     /// it, or if there is no gossip key, without which the other agents would not trust a new id.
     pub fn recovery_under_new_id(&self) -> Option<(u64, bool)> {
-        let has_key = self.config().words == DirectiveScope::Everywhere;
+        let has_key = self.config().directive_scope == DirectiveScope::Everywhere;
         if !has_key || self.inputs.pinned_cluster().is_some() {
             return None;
         }
@@ -218,7 +218,7 @@ impl Bootstrap {
             node_id: record.node_id(),
             cluster_id,
             generation: record.authority().newest_generation(cluster_id).number,
-            report_number: record.knowledge.last_report_number(record.node_id()),
+            report_number: record.replicated_state.last_report_number(record.node_id()),
             reported_index: recovery::reported_index(record, cluster_id),
         };
         self.inputs.set_recovery(Some(PendingRecovery {

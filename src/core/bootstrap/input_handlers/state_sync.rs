@@ -29,7 +29,7 @@ impl Bootstrap {
         let config = self.inputs.config();
         if self
             .paxos
-            .would_learn(theirs, &config.cluster_name, config.words)
+            .would_learn(theirs, &config.cluster_name, config.directive_scope)
         {
             self.request_state(from);
         }
@@ -53,9 +53,11 @@ impl Bootstrap {
         self.rollback_guard.record_response(from);
 
         let config = self.inputs.config();
-        let has_changed = self
-            .paxos
-            .learn(&response.knowledge, &config.cluster_name, config.words);
+        let has_changed = self.paxos.learn(
+            &response.replicated_state,
+            &config.cluster_name,
+            config.directive_scope,
+        );
         if has_changed {
             // Postpone the next sync with every peer, so that the new entries are not forwarded at once.
             self.timers.record_synced(&self.replica_ids(), now);
@@ -66,19 +68,19 @@ impl Bootstrap {
             &self.inputs,
             from,
             is_seed,
-            &response.knowledge,
+            &response.replicated_state,
         );
 
         // The digest of an agent that expires nothing will never equal this node's.
         if self.expiry.is_active()
-            && !response.knowledge.has_entries()
+            && !response.replicated_state.has_entries()
             && let Some(peer) = self.inputs.peer_view().nodes.get(&from)
         {
             let own_digest = self
                 .expiry
-                .digest(self.paxos.replicated_state(), config.words);
+                .digest(self.paxos.replicated_state(), config.directive_scope);
             self.timers
-                .pause_sync(from, [own_digest, peer.knowledge], now);
+                .pause_sync(from, [own_digest, peer.replicated_state], now);
         }
     }
 
@@ -96,7 +98,8 @@ impl Bootstrap {
             let EntryId::Report(reporter, _) = entry else {
                 return self.expiry.has_expired(entry);
             };
-            if self.inputs.is_in_view(reporter) || record.knowledge.reports.contains_key(&reporter)
+            if self.inputs.is_in_view(reporter)
+                || record.replicated_state.reports.contains_key(&reporter)
             {
                 return false;
             }
@@ -178,11 +181,11 @@ impl Bootstrap {
             .is_some_and(|cluster| self.has_part_in(cluster, id, endpoints))
             || state.lists(id)
             || state
-                .foundings
+                .initial_configs
                 .values()
                 .any(|config| config.founder(id).is_some())
             || state
-                .words
+                .directives
                 .values()
                 .any(|directive| is_subject(&directive.said))
     }
@@ -204,7 +207,9 @@ impl Bootstrap {
     /// because they pull by themselves.
     pub(super) fn run_anti_entropy(&mut self, now: Instant) {
         let Config {
-            role, words: scope, ..
+            role,
+            directive_scope: scope,
+            ..
         } = *self.inputs.config();
         let own_digest = self.expiry.digest(self.paxos.replicated_state(), scope);
         if own_digest.is_none() && role == Role::Server {
@@ -215,7 +220,7 @@ impl Bootstrap {
         let replicas = anti_entropy::replicas(self.inputs.peer_view(), self.cluster());
         let mut actions = StateSyncAction::for_peers(own_digest, replicas);
         for id in Vec::from_iter(actions.keys().copied()) {
-            let digests = [own_digest, peers[&id].knowledge];
+            let digests = [own_digest, peers[&id].replicated_state];
             if let Some(until) = self.timers.sync_paused_until(id, digests, now) {
                 actions.remove(&id);
                 self.timers.wake_at(until);

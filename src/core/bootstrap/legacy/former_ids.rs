@@ -135,7 +135,7 @@ impl<'a> FormerIds<'a> {
             let Some(id) = MigrationOrigin::of(report).and_then(|origin| origin.cluster_id) else {
                 continue;
             };
-            let is_known = self.state.foundings.contains_key(&id) || found.contains_key(&id);
+            let is_known = self.state.initial_configs.contains_key(&id) || found.contains_key(&id);
             if is_known || budget == 0 {
                 continue;
             }

@@ -29,7 +29,8 @@ use crate::{
 #[serde(deny_unknown_fields)]
 pub struct LegacyRecord {
     epoch: Epoch,
-    founding: State,
+    #[serde(rename = "founding")]
+    bootstrap: State,
 }
 
 #[derive(Debug, Clone, Deserialize)]
@@ -49,7 +50,8 @@ struct State {
 struct StoredCluster {
     id: ClusterId,
     /// `None` if the cluster existed before its agents.
-    founding: Option<StoredFounding>,
+    #[serde(rename = "founding")]
+    initial_config: Option<StoredInitialConfig>,
     voters: Vec<Voter>,
     config_index: u64,
     established: bool,
@@ -57,7 +59,7 @@ struct StoredCluster {
 
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct StoredFounding {
+struct StoredInitialConfig {
     id: ClusterId,
     ballot: Ballot,
     founders: Vec<Founder>,
@@ -81,7 +83,7 @@ struct Claim {
 impl LegacyRecord {
     /// Returns the node's id from before the migration.
     pub fn node_id(&self) -> NodeId {
-        self.founding.node_id
+        self.bootstrap.node_id
     }
 
     /// Converts this old-format state to the current format, giving the node the new, random signing `key`. The other
@@ -100,10 +102,10 @@ impl LegacyRecord {
             cluster,
             rival,
             claim,
-        } = self.founding;
+        } = self.bootstrap;
         let cluster = cluster.map(Cluster::from);
         let cluster = cluster.as_ref();
-        let initial_config = cluster.and_then(|cluster| cluster.founding.as_ref());
+        let initial_config = cluster.and_then(|cluster| cluster.initial_config.as_ref());
 
         let is_voter = cluster.is_some_and(|cluster| {
             cluster
@@ -152,12 +154,15 @@ impl LegacyRecord {
             promised,
             accepted,
             notes: cluster.map(|cluster| to_start_history(cluster, claim, is_voter, is_member)),
-            ..BootstrapRecord::blank(key)
+            ..BootstrapRecord::empty(key)
         };
-        record.knowledge.reports.insert(record.node_id(), report);
+        record
+            .replicated_state
+            .reports
+            .insert(record.node_id(), report);
         NodeRecord {
             epoch: self.epoch,
-            founding: record,
+            bootstrap: record,
         }
     }
 }
@@ -166,7 +171,7 @@ impl From<StoredCluster> for Cluster {
     fn from(stored: StoredCluster) -> Self {
         Self {
             id: stored.id,
-            founding: stored.founding.map(to_initial_config),
+            initial_config: stored.initial_config.map(to_initial_config),
             voters: stored.voters,
             config_index: stored.config_index,
             established: stored.established,
@@ -174,7 +179,7 @@ impl From<StoredCluster> for Cluster {
     }
 }
 
-fn to_initial_config(stored: StoredFounding) -> InitialConfig {
+fn to_initial_config(stored: StoredInitialConfig) -> InitialConfig {
     let operator = stored.operator.map(|operator| Override {
         overrides: operator.overrides,
         ..Override::default()
@@ -187,7 +192,7 @@ fn to_group_report(cluster: &Cluster) -> GroupReport {
     // A list at index 0 that equals the initial members was never reported by a server. It is marked as not
     // server-supplied (`is_given` is false), so that any list that a server reports outranks it.
     let founders = cluster
-        .founding
+        .initial_config
         .clone()
         .map(Cluster::founded)
         .map(|initial| initial.voters)

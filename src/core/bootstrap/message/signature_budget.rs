@@ -80,7 +80,7 @@ struct RawStateResponse<'b> {
     #[n(0)]
     number: u64,
     #[b(1)]
-    knowledge: RawCborItem<'b>,
+    replicated_state: RawCborItem<'b>,
 }
 
 /// A [`Certificate`] whose signed acceptances have not been decoded or verified yet.
@@ -88,7 +88,7 @@ struct RawStateResponse<'b> {
 #[cbor(map)]
 struct RawCertificate<'b> {
     #[n(0)]
-    founding: InitialConfig,
+    initial_config: InitialConfig,
     #[b(1)]
     acceptances: RawCborItem<'b>,
 }
@@ -121,12 +121,20 @@ impl Message {
                 let state = verify_new_entries(&state, record, is_outdated, MAX_VERIFIED_PER_PUSH)?;
                 Body::Known(Box::new(state))
             }
-            Ok(RawStateBody::Answer(RawStateResponse { number, knowledge }))
-                if is_awaited(number) =>
-            {
-                let knowledge =
-                    verify_new_entries(&knowledge, record, is_outdated, MAX_VERIFIED_PER_RESPONSE)?;
-                Body::Answer(Box::new(ReplicatedStateResponse { number, knowledge }))
+            Ok(RawStateBody::Answer(RawStateResponse {
+                number,
+                replicated_state,
+            })) if is_awaited(number) => {
+                let replicated_state = verify_new_entries(
+                    &replicated_state,
+                    record,
+                    is_outdated,
+                    MAX_VERIFIED_PER_RESPONSE,
+                )?;
+                Body::Answer(Box::new(ReplicatedStateResponse {
+                    number,
+                    replicated_state,
+                }))
             }
             // An empty push stands in for state that is dropped unread.
             Ok(RawStateBody::Known(_) | RawStateBody::Answer(_)) => Body::Known(Box::default()),
@@ -147,7 +155,7 @@ fn verify_new_entries(
     is_outdated: IsOutdated<'_>,
     max: usize,
 ) -> Result<ReplicatedState, Error> {
-    let known = &record.knowledge;
+    let known = &record.replicated_state;
     let mut new = ReplicatedState::default();
     let mut left = max;
     // The rollback guard relies on a response including this node's own report. A response, which is recognised by its
@@ -164,7 +172,7 @@ fn verify_new_entries(
         match key {
             CERTIFICATES_KEY => {
                 for certificate in verify_certificates(list, record, &mut left)? {
-                    new.foundings.insert(certificate.id(), certificate);
+                    new.initial_configs.insert(certificate.id(), certificate);
                 }
             }
             REPORTS_KEY => {
@@ -192,7 +200,7 @@ fn verify_new_entries(
                 };
                 let priority = |_, it: &Directive| (it.said.is_about_clusters(), it.by.at_ms);
                 let directives = verify_statements(list, &mut left, is_new, priority)?;
-                new.words = directives
+                new.directives = directives
                     .into_iter()
                     .map(|directive| (directive.id(), directive))
                     .collect();
@@ -219,7 +227,7 @@ fn verify_certificates(
         let signatures = Decoder::new(raw.acceptances.0).array()?;
         let is_within_limit = signatures.is_some_and(|count| count <= 2 * MOST_FOUNDERS as u64);
 
-        if record.wants_initial_config(raw.founding.id()) && is_within_limit && *left > 0 {
+        if record.wants_initial_config(raw.initial_config.id()) && is_within_limit && *left > 0 {
             *left -= 1;
             // Decoding a `Certificate` verifies its signatures and its quorum.
             verified.push(minicbor::decode(bytes)?);
@@ -245,7 +253,7 @@ fn verify_reports(
         if report.as_checkpoint(from).is_some() {
             return is_response;
         }
-        let is_wanted = record.knowledge.wants_report(from, report.number)
+        let is_wanted = record.replicated_state.wants_report(from, report.number)
             && !is_outdated(EntryId::Report(from, report.number), report.group.as_ref());
         is_wanted || is_lost_own_report(from, report)
     };
@@ -321,7 +329,7 @@ mod tests {
     const SENDER_UNREACHABLE: bool = false;
 
     fn empty_record() -> BootstrapRecord {
-        BootstrapRecord::blank(key(0)).with_cluster_name(&name(), DirectiveScope::Everywhere)
+        BootstrapRecord::empty(key(0)).with_cluster_name(&name(), DirectiveScope::Everywhere)
     }
 
     fn config_from_round(round: u64) -> InitialConfig {
@@ -349,10 +357,10 @@ mod tests {
             ..Report::default()
         };
         ReplicatedState {
-            foundings: [(initial_config.id(), certify(&initial_config))].into(),
+            initial_configs: [(initial_config.id(), certify(&initial_config))].into(),
             reports: [1, 2].map(|by| (id(by), signed(by, report(7)))).into(),
             retired: [(id(4), signed(4, Retirement { id: id(4), by }))].into(),
-            words: [(directive.id(), signed(3, directive))].into(),
+            directives: [(directive.id(), signed(3, directive))].into(),
         }
     }
 
@@ -372,7 +380,7 @@ mod tests {
         .unwrap();
         assert_eq!(message.cluster_name, name());
         if let Body::Answer(response) = message.body {
-            return response.knowledge;
+            return response.replicated_state;
         }
         let Body::Known(known) = message.body else {
             panic!("{message:?}")
@@ -395,7 +403,7 @@ mod tests {
     fn state_response(number: u64, state: ReplicatedState) -> Body {
         Body::Answer(Box::new(ReplicatedStateResponse {
             number,
-            knowledge: state,
+            replicated_state: state,
         }))
     }
 
@@ -429,7 +437,7 @@ mod tests {
     fn decodes_only_new_entries_of_requested_state() {
         let reporter = 2;
         let mut record = empty_record();
-        record.knowledge = sample_state();
+        record.replicated_state = sample_state();
         let decode =
             |state| decode_state(state_response(AWAITED, state), &record, SENDER_REACHABLE);
         assert_eq!(decode(sample_state()), ReplicatedState::default());
@@ -451,7 +459,7 @@ mod tests {
     #[test]
     fn skips_directives_without_gossip_key() {
         let without_gossip_key = BootstrapRecord {
-            words: DirectiveScope::Here,
+            directive_scope: DirectiveScope::Here,
             ..empty_record()
         };
         let response = state_response(AWAITED, sample_state());
@@ -459,7 +467,7 @@ mod tests {
         let decoded = decode_state(response, &without_gossip_key, SENDER_REACHABLE);
 
         let all_but_directives = ReplicatedState {
-            words: [].into(),
+            directives: [].into(),
             ..sample_state()
         };
         assert_eq!(decoded, all_but_directives);
@@ -522,7 +530,7 @@ mod tests {
                 .map(|by| acceptance(by, initial_config.ballot(), &expectation, &initial_config));
             let certificate = Certificate::new(initial_config.clone(), accepted).unwrap();
             let state = ReplicatedState {
-                foundings: [(initial_config.id(), certificate)].into(),
+                initial_configs: [(initial_config.id(), certificate)].into(),
                 ..ReplicatedState::default()
             };
             decode_state(
@@ -536,7 +544,7 @@ mod tests {
         let at_limit = decode_with_acceptances(limit);
 
         assert_eq!(above_limit, ReplicatedState::default());
-        assert_eq!(at_limit.foundings.len(), 1);
+        assert_eq!(at_limit.initial_configs.len(), 1);
     }
 
     #[test]
@@ -546,13 +554,13 @@ mod tests {
             .map(|initial_config| (initial_config.id(), certify(&initial_config)))
             .collect();
         let many = ReplicatedState {
-            foundings: certificates,
+            initial_configs: certificates,
             ..ReplicatedState::default()
         };
 
         let decoded = decode_state(Body::state_push(&many), &empty_record(), SENDER_REACHABLE);
 
-        assert_eq!(decoded.foundings.len(), MAX_VERIFIED_PER_PUSH);
+        assert_eq!(decoded.initial_configs.len(), MAX_VERIFIED_PER_PUSH);
     }
 
     /// An attacker cannot force signature verification by reordering the fields of an unsolicited response.
@@ -594,24 +602,28 @@ mod tests {
     #[test]
     fn own_accepted_config_is_exempt_from_size_limit() {
         let config = config_from_round(1);
-        assert!(sample_state().foundings.contains_key(&config.id()));
+        assert!(sample_state().initial_configs.contains_key(&config.id()));
         let response = state_response(AWAITED, sample_state());
         let mut record = empty_record();
         let other_configs = (2..).map(config_from_round).take(MAX_INITIAL_CONFIGS);
-        record.knowledge.foundings = other_configs
+        record.replicated_state.initial_configs = other_configs
             .map(|other| (other.id(), certify(&other)))
             .collect();
 
         let before_vote = decode_state(response.clone(), &record, SENDER_REACHABLE);
-        assert_eq!(before_vote.foundings.len(), 0, "no certificate is decoded");
+        assert_eq!(
+            before_vote.initial_configs.len(),
+            0,
+            "no certificate is decoded"
+        );
 
         record.accepted = Some(AcceptedProposal {
             ballot: config.ballot(),
             terms: FounderExpectation::Count(NonZeroU16::MIN),
-            founding: config.clone(),
+            initial_config: config.clone(),
         });
         let after_vote = decode_state(response, &record, SENDER_REACHABLE);
-        assert!(after_vote.foundings.contains_key(&config.id()));
+        assert!(after_vote.initial_configs.contains_key(&config.id()));
 
         // The record takes the decoded certificate, but only under the cluster name that it was signed for.
         let own_name = name();

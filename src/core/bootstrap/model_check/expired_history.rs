@@ -239,7 +239,7 @@ fn run(
     };
     let mut agent = start(match case.agent_state {
         Some(stage) => deployment.snapshots[&(case.host, stage)].clone(),
-        None => BootstrapRecord::blank(key(NEW_KEY)),
+        None => BootstrapRecord::empty(key(NEW_KEY)),
     });
 
     let mut has_reported = false;

@@ -234,7 +234,7 @@ impl World {
         self.leader_rpc.tell(id(VOTERS), status);
         let has_data =
             self.has_data() || self.mutant == Some(Mutant::AcceptsAdmissionFromBeforeDataLoss);
-        if let RpcDispatch::Word(status) = self.deliver(has_data) {
+        if let RpcDispatch::AdmissionStatus(status) = self.deliver(has_data) {
             self.agent
                 .hear_admittance(id(0), (*status).clone(), self.now);
             self.last_status = Some(*status);
@@ -334,10 +334,10 @@ fn find_violation(mutant: Option<Mutant>) -> Option<(Violation, Vec<Step>)> {
     };
     let initial_config =
         InitialConfig::new(&name(), ballot, (0..VOTERS).map(founder).collect(), None);
-    let mut record = BootstrapRecord::blank(key(VOTERS));
+    let mut record = BootstrapRecord::empty(key(VOTERS));
     record
-        .knowledge
-        .foundings
+        .replicated_state
+        .initial_configs
         .insert(initial_config.id(), certify(&initial_config));
     let mut pending = vec![Vec::new()];
     while let Some(steps) = pending.pop() {

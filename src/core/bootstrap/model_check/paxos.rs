@@ -129,7 +129,7 @@ impl PaxosExplorer<'_> {
         for server in 0..self.instance.servers {
             start.servers[server] = self
                 .states
-                .intern(PaxosInstance::new(BootstrapRecord::blank(key(server))));
+                .intern(PaxosInstance::new(BootstrapRecord::empty(key(server))));
         }
         let mut search = StateSearch::new(start);
         while let Some(world) = search.pop() {
@@ -202,8 +202,8 @@ impl PaxosExplorer<'_> {
                 | Body::Known(_)
                 | Body::Nack(_)
                 | Body::Look(_)
-                | Body::Blank(_)
-                | Body::NotBlank(_)
+                | Body::Empty(_)
+                | Body::NotEmpty(_)
                 | Body::Ask(_)
                 | Body::Answer(_) => &mut inbox.others,
             };
@@ -293,7 +293,7 @@ impl PaxosExplorer<'_> {
             let step = self.second_phase(server, relaxed);
             steps.push((Action::Relax, Rc::new(step)));
         }
-        let wiped = || PaxosInstance::new(BootstrapRecord::blank(key(server)));
+        let wiped = || PaxosInstance::new(BootstrapRecord::empty(key(server)));
         if self.instance.mutant == Some(Mutant::WipedDisk) {
             let wiped = self.states.intern(wiped());
             steps.push((
@@ -504,7 +504,7 @@ impl PaxosExplorer<'_> {
     fn second_phase(&mut self, server: usize, mut paxos: PaxosInstance) -> Step {
         let round = paxos.round().cloned().unwrap();
         let accept = round.accept(&self.instance.terms).unwrap();
-        let (ballot, initial_config) = (accept.ballot, accept.founding.clone());
+        let (ballot, initial_config) = (accept.ballot, accept.initial_config.clone());
         let body = Body::Accept(Box::new(accept));
         let mut sent = self.send_all(server, |to| round.should_send_accept(to), &body);
         if round.has_responded(id(server)) {
@@ -559,9 +559,9 @@ fn assert_record_is_monotonic(before: &BootstrapRecord, after: &BootstrapRecord)
         ballot(after) <= after.promised,
         "accepted without a promise"
     );
-    let knows = |id| after.knowledge.foundings.contains_key(id);
+    let knows = |id| after.replicated_state.initial_configs.contains_key(id);
     assert!(
-        before.knowledge.foundings.keys().all(knows),
+        before.replicated_state.initial_configs.keys().all(knows),
         "a certificate was lost"
     );
 }

@@ -421,12 +421,14 @@ impl World {
     fn fingerprint(&self) -> String {
         let describe = |agent: &Bootstrap| {
             let BootstrapRecord {
-                knowledge, notes, ..
+                replicated_state,
+                notes,
+                ..
             } = agent.paxos.record();
             let voters = &agent.cluster().unwrap().voters;
             format!(
                 "{voters:?} {:?} {notes:?} {:?}",
-                knowledge.reports.keys(),
+                replicated_state.reports.keys(),
                 agent.decision()
             )
         };
@@ -440,10 +442,10 @@ impl World {
 }
 
 fn agent(number: usize, config: Config, now: Instant) -> Bootstrap {
-    let mut record = BootstrapRecord::blank(key(number));
+    let mut record = BootstrapRecord::empty(key(number));
     record
-        .knowledge
-        .foundings
+        .replicated_state
+        .initial_configs
         .insert(CERTIFICATE.id(), CERTIFICATE.clone());
     Bootstrap::new(config, record, now, StdRng::seed_from_u64(7))
 }

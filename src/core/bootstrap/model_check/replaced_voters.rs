@@ -271,10 +271,10 @@ fn running_server(host: usize) -> ServerReport {
 }
 
 fn new_record(node: usize) -> BootstrapRecord {
-    let mut record = BootstrapRecord::blank(key(node));
+    let mut record = BootstrapRecord::empty(key(node));
     record
-        .knowledge
-        .foundings
+        .replicated_state
+        .initial_configs
         .insert(CERTIFICATE.id(), CERTIFICATE.clone());
     record
 }

@@ -83,7 +83,7 @@ impl World {
             leader: 0,
         };
         let state = ReplicatedState {
-            foundings: [(sample_config().id(), certify(&sample_config()))].into(),
+            initial_configs: [(sample_config().id(), certify(&sample_config()))].into(),
             ..ReplicatedState::default()
         };
 

@@ -67,7 +67,7 @@ pub(crate) fn build_tombstone(
         .uncertified_configs()
         .values()
         .any(|initial_config| initial_config.founder(id).is_some());
-    let is_known = last.is_some() || record.knowledge.mentions(id) || is_legacy_founder;
+    let is_known = last.is_some() || record.replicated_state.mentions(id) || is_legacy_founder;
     if !is_known {
         return Err(ForgetRefused::Unknown(id));
     }
@@ -78,7 +78,7 @@ pub(crate) fn build_tombstone(
     Ok(NodeTombstone {
         id,
         last,
-        report: record.knowledge.last_report_number(id),
+        report: record.replicated_state.last_report_number(id),
         counts,
     })
 }
@@ -87,7 +87,7 @@ pub(crate) fn build_tombstone(
 /// where such commands stay local. With encryption the command reaches the forgotten node, which cancels it by
 /// publishing a new report.
 pub(crate) fn remove_tombstones_of_live_nodes(paxos: &mut PaxosInstance, inputs: &DecisionInputs) {
-    if inputs.config().words != DirectiveScope::Here {
+    if inputs.config().directive_scope != DirectiveScope::Here {
         return;
     }
 

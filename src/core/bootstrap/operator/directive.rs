@@ -129,7 +129,7 @@ pub enum DirectiveAction {
 }
 
 impl Statement for Directive {
-    const DOMAIN: Domain = Domain::Word;
+    const DOMAIN: Domain = Domain::Directive;
 }
 
 impl fmt::Display for DirectiveAction {

@@ -46,7 +46,8 @@ pub struct LastNodeGeneration {
     pub epoch: Epoch,
     /// Number of times that the node rejoined after being declared failed, during that run of its agent.
     #[n(1)]
-    pub bump: u16,
+    #[serde(rename = "bump")]
+    pub rejoins: u16,
     /// The node's gossip address.
     #[cbor(n(2), with = "cbor::text")]
     pub addr: SocketAddr,

@@ -18,7 +18,7 @@ pub(crate) fn due_directive(
     record: &BootstrapRecord,
     inputs: &DecisionInputs,
 ) -> Option<(DirectiveAction, Author)> {
-    let mut certificates = record.knowledge.foundings.values();
+    let mut certificates = record.replicated_state.initial_configs.values();
     let has_override = certificates.any(|certificate| certificate.operator().is_some());
     if record.trusts_remote_directives() || !has_override {
         return None;
@@ -34,16 +34,16 @@ pub(crate) fn due_directive(
     }
 
     let kept = choice_of_peers(inputs)?;
-    let founding = active.initial_config(kept)?;
+    let initial_config = active.initial_config(kept)?;
     let mut given_up = BTreeSet::from_iter(active.clusters.keys().copied());
     given_up.remove(&kept);
-    if !given_up.iter().all(|other| founding.replaces(*other)) {
+    if !given_up.iter().all(|other| initial_config.replaces(*other)) {
         return None;
     }
 
     // This directive overrules earlier ones, so it must repeat what they gave up.
     given_up.extend(active.directives.ended_clusters());
-    let by = founding.operator()?.by.clone();
+    let by = initial_config.operator()?.by.clone();
     Some((DirectiveAction::Keep { kept, given_up }, by))
 }
 

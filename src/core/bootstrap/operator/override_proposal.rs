@@ -18,7 +18,7 @@ use crate::{
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OverrideProposal {
     /// The initial configuration that the operator proposed.
-    pub founding: InitialConfig,
+    pub initial_config: InitialConfig,
     /// The initial cluster members that have not accepted the override, each with its reply, if any.
     pub missing: BTreeMap<NodeId, Option<OverrideReply>>,
 }
@@ -55,7 +55,7 @@ pub(crate) fn is_complete(state: &ReplicatedState, initial_config: &InitialConfi
 /// Returns all known operator overrides, whether or not their initial cluster members have accepted them.
 pub(crate) fn list_proposals(state: &ReplicatedState) -> impl Iterator<Item = OverrideProposal> {
     state
-        .foundings
+        .initial_configs
         .values()
         .filter(|certificate| certificate.operator().is_some())
         .map(|certificate| describe_proposal(state, certificate))
@@ -69,7 +69,7 @@ fn describe_proposal(state: &ReplicatedState, initial_config: &InitialConfig) ->
         }
     }
     OverrideProposal {
-        founding: initial_config.clone(),
+        initial_config: initial_config.clone(),
         missing,
     }
 }
@@ -85,9 +85,9 @@ pub(crate) fn accepted_overrides<'a>(
     effects: &DirectiveEffects,
 ) -> Vec<&'a InitialConfig> {
     let configs = state
-        .foundings
+        .initial_configs
         .values()
-        .map(Certificate::founding)
+        .map(Certificate::initial_config)
         .filter(|initial_config| !effects.has_ended(initial_config.id()));
 
     let mut accepted = Vec::new();

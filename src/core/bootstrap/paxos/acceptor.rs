@@ -38,7 +38,7 @@ impl BootstrapRecord {
     pub(crate) fn handle_prepare(&mut self, prepare: &Prepare, part: &Participation<'_>) -> Body {
         // A cluster already exists, so the proposer is sent the replicated state instead of a vote.
         if self.knows_cluster() {
-            return Body::state_push(&self.knowledge);
+            return Body::state_push(&self.replicated_state);
         }
 
         let allowed = self.check_ballot(prepare.ballot, &prepare.terms, &prepare.counted, part);
@@ -56,7 +56,7 @@ impl BootstrapRecord {
             ballot,
             accepted: self.binding_accept().map(|accepted| AcceptedBefore {
                 ballot: accepted.ballot,
-                founding: accepted.founding.clone(),
+                initial_config: accepted.initial_config.clone(),
             }),
             founder: part.founder.clone(),
             zone: part.zone.map(str::to_owned),
@@ -67,7 +67,7 @@ impl BootstrapRecord {
     pub(crate) fn handle_accept(&mut self, accept: &Accept, part: &Participation<'_>) -> Body {
         // A cluster already exists, so the proposer is sent the replicated state instead of a vote.
         if self.knows_cluster() {
-            return Body::state_push(&self.knowledge);
+            return Body::state_push(&self.replicated_state);
         }
 
         let allowed = self
@@ -81,7 +81,7 @@ impl BootstrapRecord {
         self.accepted = Some(AcceptedProposal {
             ballot: accept.ballot,
             terms: accept.terms.clone(),
-            founding: accept.founding.clone(),
+            initial_config: accept.initial_config.clone(),
         });
 
         let acceptance = Acceptance::sign(
@@ -89,7 +89,7 @@ impl BootstrapRecord {
             part.cluster_name,
             accept.ballot,
             &accept.terms,
-            &accept.founding,
+            &accept.initial_config,
         );
         Body::Accepted(Box::new(acceptance))
     }
@@ -101,11 +101,13 @@ impl BootstrapRecord {
     /// abandoned cluster.
     pub(crate) fn binding_accept(&self) -> Option<&AcceptedProposal> {
         let accepted = self.accepted.as_ref()?;
-        let state = &self.knowledge;
+        let state = &self.replicated_state;
 
-        let is_abandoned = state.foundings.contains_key(&accepted.founding.id());
+        let is_abandoned = state
+            .initial_configs
+            .contains_key(&accepted.initial_config.id());
         let are_all_founders_retired = accepted
-            .founding
+            .initial_config
             .ids()
             .all(|id| state.retired.contains_key(&id));
         if is_abandoned || are_all_founders_retired || self.is_superseded(accepted) {
@@ -120,7 +122,7 @@ impl BootstrapRecord {
     /// In the second, the initial members were set with `--founders` and all have been upgraded. The old ballot can
     /// then never complete, and any initial member that had seen it succeed would have reported the cluster.
     fn is_superseded(&self, accepted: &AcceptedProposal) -> bool {
-        let initial_config = &accepted.founding;
+        let initial_config = &accepted.initial_config;
         if !initial_config.is_legacy() {
             return false;
         }
@@ -211,7 +213,7 @@ impl BootstrapRecord {
 
 /// Checks that a proposed configuration is valid for its ballot and, if it is new, lists this server correctly.
 fn check_proposed_config(accept: &Accept, part: &Participation<'_>) -> Result<(), Refusal> {
-    let initial_config: &InitialConfig = &accept.founding;
+    let initial_config: &InitialConfig = &accept.initial_config;
     // The id must match the content. An operator override is never chosen by Paxos, and a configuration cannot stem
     // from a later ballot.
     let genuine = initial_config.is_genuine(part.cluster_name)

@@ -67,7 +67,8 @@ pub struct Certificate(UnvalidatedCertificate);
 #[cbor(map)]
 struct UnvalidatedCertificate {
     #[n(0)]
-    founding: InitialConfig,
+    #[serde(rename = "founding")]
+    initial_config: InitialConfig,
     #[n(1)]
     acceptances: Vec<Signed<Acceptance>>,
 }
@@ -104,7 +105,7 @@ impl Certificate {
         acceptances: impl IntoIterator<Item = Signed<Acceptance>>,
     ) -> Result<Self, InvalidConfigCertificate> {
         UnvalidatedCertificate {
-            founding: initial_config,
+            initial_config,
             acceptances: acceptances.into_iter().collect(),
         }
         .try_into()
@@ -127,8 +128,8 @@ impl Certificate {
     }
 
     /// Returns the certified initial configuration.
-    pub fn founding(&self) -> &InitialConfig {
-        &self.0.founding
+    pub fn initial_config(&self) -> &InitialConfig {
+        &self.0.initial_config
     }
 }
 
@@ -136,7 +137,7 @@ impl Deref for Certificate {
     type Target = InitialConfig;
 
     fn deref(&self) -> &InitialConfig {
-        &self.0.founding
+        &self.0.initial_config
     }
 }
 
@@ -148,7 +149,7 @@ impl TryFrom<UnvalidatedCertificate> for Certificate {
     /// include the node where it was issued.
     fn try_from(claimed: UnvalidatedCertificate) -> Result<Self, InvalidConfigCertificate> {
         let UnvalidatedCertificate {
-            founding: initial_config,
+            initial_config,
             acceptances,
         } = &claimed;
         let first = acceptances

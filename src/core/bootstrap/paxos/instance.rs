@@ -79,7 +79,7 @@ impl PaxosInstance {
 
     /// Returns the replicated state, including unsaved changes.
     pub(crate) fn replicated_state(&self) -> &ReplicatedState {
-        &self.record.knowledge
+        &self.record.replicated_state
     }
 
     /// Returns the servers that could have voted in this node's last ballot, if it was abandoned because they exceeded
@@ -149,11 +149,11 @@ impl PaxosInstance {
             Body::Known(_)
             | Body::Answer(_)
             | Body::Look(_)
-            | Body::Blank(_)
-            | Body::NotBlank(_) => None,
+            | Body::Empty(_)
+            | Body::NotEmpty(_) => None,
             Body::Ask(number) => Some(Body::Answer(Box::new(ReplicatedStateResponse {
                 number: *number,
-                knowledge: self.replicated_state().clone(),
+                replicated_state: self.replicated_state().clone(),
             }))),
         };
 
@@ -257,11 +257,11 @@ impl PaxosInstance {
         scope: DirectiveScope,
     ) -> bool {
         let me = self.me();
-        let mut has_changed = self.record.knowledge.merge(theirs, name, me, scope);
+        let mut has_changed = self.record.replicated_state.merge(theirs, name, me, scope);
 
         // The configuration that this node voted for is stored even if the merge had no room for it.
         if let Some(certificate) = self.record.missing_certificate(theirs, name) {
-            let certificates = &mut self.record.knowledge.foundings;
+            let certificates = &mut self.record.replicated_state.initial_configs;
             certificates.insert(certificate.id(), certificate.clone());
             has_changed = true;
         }
@@ -315,17 +315,17 @@ impl PaxosInstance {
 
     /// Replaces the replicated state with one that differs only in its history.
     pub(crate) fn replace_replicated_state(&mut self, state: ReplicatedState) {
-        self.record.knowledge = state;
+        self.record.replicated_state = state;
         self.drop_round_if_preempted();
     }
 
     /// Removes all stored `forget` orders for the node.
     pub(crate) fn remove_tombstones(&mut self, id: NodeId) {
-        self.record.knowledge.remove_tombstones(id);
+        self.record.replicated_state.remove_tombstones(id);
     }
 
     pub(crate) fn remove_certificate(&mut self, id: ClusterId) {
-        self.record.knowledge.foundings.remove(&id);
+        self.record.replicated_state.initial_configs.remove(&id);
     }
 
     /// Applies `change` to the status that this node gossips about its local server.
@@ -349,8 +349,12 @@ impl PaxosInstance {
     /// Adds `endpoints` to this node's report, and returns true if that has changed it. The report of a migrated node has
     /// other fields in their place.
     pub(crate) fn report_endpoints(&mut self, endpoints: &ReportedEndpoints) -> bool {
-        let BootstrapRecord { key, knowledge, .. } = &mut self.record;
-        let Some(own) = knowledge.reports.get_mut(&key.id()) else {
+        let BootstrapRecord {
+            key,
+            replicated_state,
+            ..
+        } = &mut self.record;
+        let Some(own) = replicated_state.reports.get_mut(&key.id()) else {
             return false;
         };
         if MigrationOrigin::of(own).is_some()
@@ -401,10 +405,10 @@ impl PaxosInstance {
                 continue;
             };
 
-            let reply = operator::reply_to_override(&self.record, &proposal.founding, server);
+            let reply = operator::reply_to_override(&self.record, &proposal.initial_config, server);
             if previous_reply.as_ref() != Some(&reply) {
                 self.update_report(|own| {
-                    own.consents.insert(proposal.founding.id(), reply);
+                    own.consents.insert(proposal.initial_config.id(), reply);
                 });
                 has_changed = true;
             }
@@ -421,8 +425,8 @@ impl PaxosInstance {
         directive.log();
 
         self.record
-            .knowledge
-            .words
+            .replicated_state
+            .directives
             .insert(directive.id(), directive);
         self.drop_round_if_preempted();
     }
@@ -435,7 +439,10 @@ impl PaxosInstance {
     ) -> BootstrapRecord {
         let mut record = self.record.clone();
         if let Some(directive) = self.sign_directive(action, by) {
-            record.knowledge.words.insert(directive.id(), directive);
+            record
+                .replicated_state
+                .directives
+                .insert(directive.id(), directive);
         }
         record
     }
@@ -444,7 +451,7 @@ impl PaxosInstance {
     fn sign_directive(&self, action: DirectiveAction, by: Author) -> Option<Signed<Directive>> {
         let name = self.record.cluster_name.as_ref()?;
         let me = self.me();
-        let directives = &self.record.knowledge.words;
+        let directives = &self.record.replicated_state.directives;
 
         let last_own_number = directives
             .values()
@@ -593,8 +600,8 @@ impl PaxosInstance {
     /// Stores a certified initial configuration and ends the current ballot.
     pub(crate) fn store_certificate(&mut self, certificate: Certificate) {
         self.record
-            .knowledge
-            .foundings
+            .replicated_state
+            .initial_configs
             .insert(certificate.id(), certificate);
         self.round = None;
     }

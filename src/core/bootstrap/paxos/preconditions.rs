@@ -112,7 +112,7 @@ fn unknown_advertised_cluster(
     peers
         .filter(|node| node.is_alive())
         .filter_map(|node| node.cluster_id)
-        .find(|id| !record.knowledge.foundings.contains_key(id))
+        .find(|id| !record.replicated_state.initial_configs.contains_key(id))
 }
 
 /// Returns the reason to wait if this node needs other servers, but knows no live peer.

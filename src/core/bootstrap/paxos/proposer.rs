@@ -137,7 +137,7 @@ impl Proposer<'_> {
         let mut absent = BTreeSet::new();
 
         if let Some(accepted) = self.paxos.record().binding_accept() {
-            for id in accepted.founding.ids() {
+            for id in accepted.initial_config.ids() {
                 let is_in_contact = peers
                     .get(&id)
                     .is_some_and(|node| node.contact == Contact::Direct);
@@ -177,7 +177,7 @@ impl Proposer<'_> {
                 let push = Body::state_push(state);
                 let peers = self.inputs.peer_view().nodes.values();
                 let recipients = peers
-                    .filter(|node| node.role == Role::Server || node.knowledge.is_some())
+                    .filter(|node| node.role == Role::Server || node.replicated_state.is_some())
                     .map(|node| node.founder.id);
                 self.outbox.push_to_all(recipients.collect(), &push);
             }

@@ -52,7 +52,7 @@ enum BallotPhase {
     Preparing(Promises),
     /// Phase 2: collecting accepts for a configuration, which can no longer change in this ballot.
     Accepting {
-        founding: InitialConfig,
+        initial_config: InitialConfig,
         accepted: BTreeMap<NodeId, Signed<Acceptance>>,
     },
 }
@@ -124,13 +124,13 @@ impl PaxosRound {
 
     /// Builds the phase 2 request, or returns `None` during phase 1.
     pub(crate) fn accept(&self, expectation: &FounderExpectation) -> Option<Accept> {
-        let BallotPhase::Accepting { founding, .. } = &self.phase else {
+        let BallotPhase::Accepting { initial_config, .. } = &self.phase else {
             return None;
         };
         Some(Accept {
             ballot: self.ballot,
             terms: expectation.clone(),
-            founding: founding.clone(),
+            initial_config: initial_config.clone(),
             counted: self.electorate.clone(),
         })
     }
@@ -169,7 +169,7 @@ impl PaxosRound {
         let from = acceptance.signer();
         if let BallotPhase::Accepting {
             accepted,
-            founding: initial_config,
+            initial_config,
         } = &mut self.phase
             && acceptance.cluster() == cluster_name
             && acceptance.ballot == self.ballot
@@ -223,14 +223,11 @@ impl PaxosRound {
             // `--founders` names. With only a count, they will be picked from the servers that promised, so none is
             // missing.
             BallotPhase::Preparing(promises) => match (highest_accepted(promises), expectation) {
-                (Some(accepted), _) => accepted.founding.ids().collect(),
+                (Some(accepted), _) => accepted.initial_config.ids().collect(),
                 (None, FounderExpectation::Named(named)) => named.ids().clone(),
                 (None, FounderExpectation::Count(_)) => BTreeSet::new(),
             },
-            BallotPhase::Accepting {
-                founding: initial_config,
-                ..
-            } => initial_config.ids().collect(),
+            BallotPhase::Accepting { initial_config, .. } => initial_config.ids().collect(),
         };
         needed
             .into_iter()
@@ -273,7 +270,7 @@ impl PaxosRound {
         }
 
         let initial_config = if let Some(accepted) = highest_accepted(promises) {
-            accepted.founding.clone()
+            accepted.initial_config.clone()
         } else if let Some(founders) = choose(promises) {
             InitialConfig::new(cluster_name, self.ballot, founders, None)
         } else {
@@ -289,7 +286,7 @@ impl PaxosRound {
         }
 
         self.phase = BallotPhase::Accepting {
-            founding: initial_config,
+            initial_config,
             accepted: BTreeMap::new(),
         };
         true
@@ -300,10 +297,7 @@ impl PaxosRound {
     pub(crate) fn should_send_accept(&self, id: NodeId) -> bool {
         match &self.phase {
             BallotPhase::Preparing(_) => false,
-            BallotPhase::Accepting {
-                founding: initial_config,
-                ..
-            } => {
+            BallotPhase::Accepting { initial_config, .. } => {
                 self.is_relaxed
                     || self.large_quorum.is_some()
                     || initial_config.founder(id).is_some()
@@ -317,7 +311,7 @@ impl PaxosRound {
     /// well.
     pub(crate) fn chosen(&self, expectation: &FounderExpectation) -> Option<Certificate> {
         let BallotPhase::Accepting {
-            founding: initial_config,
+            initial_config,
             accepted,
         } = &self.phase
         else {
@@ -376,7 +370,7 @@ impl PaxosRound {
             large_quorum: None,
             is_relaxed,
             phase: BallotPhase::Accepting {
-                founding: initial_config,
+                initial_config,
                 accepted,
             },
         }

@@ -82,7 +82,7 @@ impl ReplicatedState {
 
     /// Returns true if any initial configuration names the node.
     pub(crate) fn is_founder(&self, id: NodeId) -> bool {
-        let mut certificates = self.foundings.values();
+        let mut certificates = self.initial_configs.values();
         certificates.any(|certificate| certificate.founder(id).is_some())
     }
 
@@ -131,12 +131,12 @@ impl ReplicatedState {
 
     /// Removes all stored `forget` orders for the node.
     pub(crate) fn remove_tombstones(&mut self, id: NodeId) {
-        self.words
+        self.directives
             .retain(|_, directive| !directive.said.forgets(id));
     }
 
     fn tombstones(&self) -> impl Iterator<Item = &NodeTombstone> {
-        self.words
+        self.directives
             .values()
             .filter_map(|directive| match &directive.said {
                 DirectiveAction::Forgotten(forgotten) => Some(forgotten),
@@ -153,7 +153,7 @@ impl<'a> ActiveClusters<'a> {
     /// override, or have only voters that were reset or forgotten. `held` is the cluster that the local server belongs
     /// to. No override removes that one here; the caller passes `None` once this node has accepted its replacement.
     pub(crate) fn compute(authority: ReportAuthority<'a>, held: Option<ClusterId>) -> Self {
-        let directives = DirectiveEffects::compute(&authority.state.words);
+        let directives = DirectiveEffects::compute(&authority.state.directives);
         let mut clusters = collect_evidence(authority);
 
         clusters.retain(|id, evidence| {
@@ -201,7 +201,7 @@ impl<'a> ActiveClusters<'a> {
     /// initial cluster members of abandoned or replaced clusters that have since been reset or removed with `forget`.
     /// Any other node could vote again and must still be counted.
     pub(crate) fn settled_ids(&self) -> BTreeSet<NodeId> {
-        let certificates = self.authority.state.foundings.values();
+        let certificates = self.authority.state.initial_configs.values();
         let over =
             certificates.filter(|certificate| !self.clusters.contains_key(&certificate.id()));
         over.flat_map(|certificate| certificate.ids())
@@ -230,7 +230,7 @@ impl<'a> ActiveClusters<'a> {
 
         Some(Cluster {
             id,
-            founding: initial_config.cloned(),
+            initial_config: initial_config.cloned(),
             voters,
             config_index: selection.list.map_or(0, |list| list.group.index.value),
             established: selection.established,
@@ -350,7 +350,7 @@ fn collect_evidence(authority: ReportAuthority<'_>) -> BTreeMap<ClusterId, Clust
     let ids = authority.former_ids();
     let mut clusters: BTreeMap<ClusterId, ClusterEvidence<'_>> = BTreeMap::new();
 
-    for certificate in state.foundings.values() {
+    for certificate in state.initial_configs.values() {
         if override_proposal::is_complete(state, certificate) {
             let evidence = clusters.entry(certificate.id()).or_default();
             evidence.initial_config = Some(ids.with_current_ids(certificate));
@@ -416,7 +416,7 @@ fn is_overridden(
     let was_chosen_by_paxos =
         initial_config.is_some_and(|initial_config| initial_config.operator().is_none());
 
-    for other in state.foundings.values() {
+    for other in state.initial_configs.values() {
         let is_other_override = other.id() != id && other.operator().is_some();
         let is_in_effect = is_other_override
             && is_trusted_override(authority, other, initial_config)

@@ -29,18 +29,17 @@ pub(crate) fn replicas<'a>(
     peers.nodes.values().filter(move |node| {
         let has_say = || cluster.is_some_and(|cluster| cluster.has_say(node.founder.id));
         let is_awaited = node.role == Role::Server && (is_small_fleet(peers) || has_say());
-        node.knowledge.is_some() || is_awaited
+        node.replicated_state.is_some() || is_awaited
     })
 }
 
 /// Returns the peer that a host without any state asks first. One in direct contact is best, because the others may not
 /// have heard of this host yet, and could not answer.
 pub(crate) fn first_source(peers: &PeerView) -> Option<NodeId> {
-    let sources = peers
-        .nodes
-        .values()
-        .filter(|node| node.is_alive() && (node.knowledge.is_some() || node.cluster_id.is_some()));
-    let best = sources.max_by_key(|node| (node.contact, node.knowledge.is_some()))?;
+    let sources = peers.nodes.values().filter(|node| {
+        node.is_alive() && (node.replicated_state.is_some() || node.cluster_id.is_some())
+    });
+    let best = sources.max_by_key(|node| (node.contact, node.replicated_state.is_some()))?;
     Some(best.founder.id)
 }
 
@@ -64,7 +63,8 @@ impl StateSyncAction {
         nodes: impl Iterator<Item = &'a PeerViewEntry>,
     ) -> BTreeMap<NodeId, Self> {
         let alive = nodes.filter(|node| node.is_alive());
-        let compared = alive.map(|node| (node.founder.id, Self::between(ours, node.knowledge)));
+        let compared =
+            alive.map(|node| (node.founder.id, Self::between(ours, node.replicated_state)));
         compared
             .filter(|(_, difference)| *difference != Self::None)
             .collect()

@@ -68,7 +68,7 @@ impl<'a> ReportAuthority<'a> {
     /// Returns a cluster's initial configuration, either from its certificate or as carried over from an old agent
     /// version that had no certificates.
     pub(crate) fn initial_config(self, id: ClusterId) -> Option<Cow<'a, InitialConfig>> {
-        match self.state.foundings.get(&id) {
+        match self.state.initial_configs.get(&id) {
             Some(certificate) => Some(self.former_ids().with_current_ids(certificate)),
             None => self
                 .former_ids()

@@ -126,7 +126,7 @@ impl Checkpoint {
 
 /// Returns the claim of one of the cluster's initial members to its server's data, without the progress counter.
 fn claim_of_a_founder(state: &ReplicatedState, cluster_id: ClusterId) -> Option<ServerDataClaim> {
-    let founders = state.foundings.get(&cluster_id)?.ids();
+    let founders = state.initial_configs.get(&cluster_id)?.ids();
     let claim = founders
         .filter_map(|founder| state.data_claim_of(founder))
         .find(|claim| claim.cluster_id == cluster_id)?;

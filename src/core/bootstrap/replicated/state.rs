@@ -39,13 +39,15 @@ const MAX_DIRECTIVES: usize = 1_024;
 #[serde(deny_unknown_fields)]
 pub struct ReplicatedState {
     /// The certified initial configurations, as a grow-only set.
-    pub foundings: BTreeMap<ClusterId, Certificate>,
+    #[serde(rename = "foundings")]
+    pub initial_configs: BTreeMap<ClusterId, Certificate>,
     /// The latest status that each agent has gossiped about its local server, including its voter list.
     pub reports: BTreeMap<NodeId, Signed<Report>>,
     /// Node ids that their owners have retired with `bootstrap reset`.
     pub retired: BTreeMap<NodeId, Signed<Retirement>>,
     /// The signed commands that operators have issued, such as to forget a node or abandon a cluster.
-    pub words: BTreeMap<DirectiveId, Signed<Directive>>,
+    #[serde(rename = "words")]
+    pub directives: BTreeMap<DirectiveId, Signed<Directive>>,
 }
 
 /// Identifies an entry that can expire.
@@ -113,7 +115,8 @@ impl ReplicatedState {
     /// Logs the operator commands that `before` lacks. Those about departed nodes are left out if they are only history:
     /// this node is new, or has a later command.
     fn log_commands_since(&self, before: &Self) {
-        let is_new_node = *before == Self::default() && self.retired.len() + self.words.len() > 1;
+        let is_new_node =
+            *before == Self::default() && self.retired.len() + self.directives.len() > 1;
 
         let latest_reset = before.retired.values().map(|it| it.by.at_ms).max();
         for (id, retirement) in &self.retired {
@@ -127,10 +130,10 @@ impl ReplicatedState {
         }
 
         let latest_forget = before.latest_forget_ms();
-        for (id, directive) in &self.words {
+        for (id, directive) in &self.directives {
             let is_history = matches!(directive.said, DirectiveAction::Forgotten(_))
                 && (is_new_node || Some(directive.by.at_ms) < latest_forget);
-            if !before.words.contains_key(id) && !is_history {
+            if !before.directives.contains_key(id) && !is_history {
                 directive.log();
             }
         }
@@ -138,7 +141,7 @@ impl ReplicatedState {
 
     /// Returns the time of the latest `forget` command, by the clock of the node that received it.
     pub(crate) fn latest_forget_ms(&self) -> Option<u64> {
-        self.words
+        self.directives
             .values()
             .filter(|directive| matches!(directive.said, DirectiveAction::Forgotten(_)))
             .map(|directive| directive.by.at_ms)
@@ -169,12 +172,12 @@ impl ReplicatedState {
         me: NodeId,
         scope: DirectiveScope,
     ) {
-        for (id, certificate) in &theirs.foundings {
+        for (id, certificate) in &theirs.initial_configs {
             if *id == certificate.id()
                 && certificate.cluster() == name
                 && self.wants_initial_config(*id)
             {
-                self.foundings.insert(*id, certificate.clone());
+                self.initial_configs.insert(*id, certificate.clone());
             }
         }
 
@@ -194,10 +197,10 @@ impl ReplicatedState {
         }
 
         if scope == DirectiveScope::Everywhere {
-            for (id, directive) in &theirs.words {
+            for (id, directive) in &theirs.directives {
                 let is_valid = directive.cluster() == name && directive.node == directive.signer();
                 if is_valid && self.wants_directive(*id) {
-                    self.words.insert(*id, directive.clone());
+                    self.directives.insert(*id, directive.clone());
                 }
             }
         }
@@ -205,7 +208,7 @@ impl ReplicatedState {
 
     /// Returns true if this initial configuration is new and the size limit allows storing it.
     pub(crate) fn wants_initial_config(&self, id: ClusterId) -> bool {
-        !self.foundings.contains_key(&id) && self.foundings.len() < MAX_INITIAL_CONFIGS
+        !self.initial_configs.contains_key(&id) && self.initial_configs.len() < MAX_INITIAL_CONFIGS
     }
 
     /// Returns true if an agent's gossiped server status is newer than the stored one, or is the agent's first and the
@@ -225,13 +228,13 @@ impl ReplicatedState {
 
     /// Returns true if this operator's command is new and the size limit allows storing it.
     pub(crate) fn wants_directive(&self, id: DirectiveId) -> bool {
-        !self.words.contains_key(&id) && self.words.len() < MAX_DIRECTIVES
+        !self.directives.contains_key(&id) && self.directives.len() < MAX_DIRECTIVES
     }
 
     /// Returns true if the node is an initial member, is trusted by a checkpoint, or is a voter in the list of such a
     /// node. Its entries are stored even when the replicated state is full, so that other peers cannot crowd them out.
     fn is_founder_or_voter(&self, id: NodeId) -> bool {
-        let founders = self.foundings.values().flat_map(|it| it.ids());
+        let founders = self.initial_configs.values().flat_map(|it| it.ids());
         let checkpointed = self.checkpoints().flat_map(|(_, list)| list.voter_ids());
         founders.chain(checkpointed).any(|trusted| {
             let list = self.group_of(trusted);
@@ -253,12 +256,12 @@ impl ReplicatedState {
         let all = [
             usage(
                 "bootstraps and overrides",
-                self.foundings.len(),
+                self.initial_configs.len(),
                 MAX_INITIAL_CONFIGS,
             ),
             usage("server reports", self.reports.len(), MAX_REPORTS),
             usage("reset node ids", self.retired.len(), MAX_RETIRED),
-            usage("operator directives", self.words.len(), MAX_DIRECTIVES),
+            usage("operator directives", self.directives.len(), MAX_DIRECTIVES),
         ];
         all.into_iter().filter(|it| 4 * it.used >= 3 * it.limit)
     }
@@ -277,7 +280,7 @@ impl ReplicatedState {
 
     /// Returns true if this state has anything but checkpoints.
     pub(crate) fn has_entries(&self) -> bool {
-        let others = self.foundings.len() + self.retired.len() + self.words.len();
+        let others = self.initial_configs.len() + self.retired.len() + self.directives.len();
         others > 0 || self.server_reports().next().is_some()
     }
 
@@ -290,7 +293,8 @@ impl ReplicatedState {
         self.reports
             .retain(|id, report| stays(EntryId::Report(*id, report.number)));
         self.retired.retain(|id, _| stays(EntryId::Retirement(*id)));
-        self.words.retain(|id, _| stays(EntryId::Directive(*id)));
+        self.directives
+            .retain(|id, _| stays(EntryId::Directive(*id)));
     }
 
     fn replicated_reports(&self) -> impl Iterator<Item = (&NodeId, &Signed<Report>)> {
@@ -314,7 +318,7 @@ impl ReplicatedState {
             hash.update(bytes);
         };
 
-        for id in self.foundings.keys() {
+        for id in self.initial_configs.keys() {
             add(0, id.as_bytes());
         }
         // A report is represented by its author and sequence number. One that this node keeps local is left out.
@@ -331,7 +335,7 @@ impl ReplicatedState {
             }
         }
         if scope == DirectiveScope::Everywhere {
-            for id in self.words.keys() {
+            for id in self.directives.keys() {
                 if !history.contains(&EntryId::Directive(*id)) {
                     add(4, id.as_bytes());
                 }
@@ -355,8 +359,8 @@ impl<C> Encode<C> for ReplicatedState {
     ) -> Result<(), minicbor::encode::Error<W::Error>> {
         e.map(4)?;
 
-        e.u8(0)?.array(self.foundings.len() as u64)?;
-        for certificate in self.foundings.values() {
+        e.u8(0)?.array(self.initial_configs.len() as u64)?;
+        for certificate in self.initial_configs.values() {
             certificate.encode(e, context)?;
         }
 
@@ -371,8 +375,8 @@ impl<C> Encode<C> for ReplicatedState {
             retirement.encode(e, context)?;
         }
 
-        e.u8(3)?.array(self.words.len() as u64)?;
-        for directive in self.words.values() {
+        e.u8(3)?.array(self.directives.len() as u64)?;
+        for directive in self.directives.values() {
             directive.encode(e, context)?;
         }
         Ok(())
@@ -395,7 +399,7 @@ impl<'b, C> Decode<'b, C> for ReplicatedState {
                 0 => {
                     for _ in 0..d.array()?.ok_or_else(indefinite)? {
                         let certificate: Certificate = d.decode_with(context)?;
-                        state.foundings.insert(certificate.id(), certificate);
+                        state.initial_configs.insert(certificate.id(), certificate);
                     }
                 }
                 1 => {
@@ -413,7 +417,7 @@ impl<'b, C> Decode<'b, C> for ReplicatedState {
                 3 => {
                     for _ in 0..d.array()?.ok_or_else(indefinite)? {
                         let directive: Signed<Directive> = d.decode_with(context)?;
-                        state.words.insert(directive.id(), directive);
+                        state.directives.insert(directive.id(), directive);
                     }
                 }
                 // An unknown field may come from a newer release.
@@ -485,7 +489,7 @@ mod tests {
         let certificate = sample_certificate(1);
         let directive = sample_directive(1);
         ReplicatedState {
-            foundings: [(certificate.id(), certificate)].into(),
+            initial_configs: [(certificate.id(), certificate)].into(),
             reports: [(
                 id(1),
                 signed(
@@ -498,7 +502,7 @@ mod tests {
             )]
             .into(),
             retired: [(id(2), signed(2, retirement(id(2))))].into(),
-            words: [(directive.id(), signed(1, directive))].into(),
+            directives: [(directive.id(), signed(1, directive))].into(),
         }
     }
 
@@ -524,17 +528,17 @@ mod tests {
         let with_other_directive = digest_after(|state| {
             let other_author = 2;
             let directive = sample_directive(other_author);
-            state.words = [(directive.id(), signed(other_author, directive))].into();
+            state.directives = [(directive.id(), signed(other_author, directive))].into();
         });
 
         let digests = [
             of_empty_state,
             unchanged,
             with_other_directive,
-            digest_after(|state| state.foundings.clear()),
+            digest_after(|state| state.initial_configs.clear()),
             digest_after(|state| state.reports.clear()),
             digest_after(|state| state.retired.clear()),
-            digest_after(|state| state.words.clear()),
+            digest_after(|state| state.directives.clear()),
         ];
 
         let distinct = BTreeSet::from(digests);
@@ -547,7 +551,7 @@ mod tests {
     fn local_directives_are_not_part_of_digest() {
         let with_directive = state_with_every_entry_kind();
         let mut without_directive = with_directive.clone();
-        without_directive.words.clear();
+        without_directive.directives.clear();
 
         assert_eq!(
             with_directive.digest(DirectiveScope::Here),
@@ -583,10 +587,10 @@ mod tests {
         let own_report = (id(me), empty_report(me, 1));
         let own_retirement = (id(me), signed(me, retirement(id(me))));
         let theirs = ReplicatedState {
-            foundings: [under_wrong_cluster_id].into(),
+            initial_configs: [under_wrong_cluster_id].into(),
             reports: [own_report].into(),
             retired: [under_wrong_node_id, own_retirement].into(),
-            words: [signed_by_impostor].into(),
+            directives: [signed_by_impostor].into(),
         };
         let mut ours = ReplicatedState::default();
 
@@ -660,10 +664,10 @@ mod tests {
         });
 
         ReplicatedState {
-            foundings: certificates,
+            initial_configs: certificates,
             reports: ids().map(|id| (id, report.clone())).collect(),
             retired: ids().map(|id| (id, signed(1, retirement(id)))).collect(),
-            words: directives
+            directives: directives
                 .map(|directive| (directive.id(), signed(1, directive)))
                 .collect(),
         }
@@ -673,10 +677,10 @@ mod tests {
     fn merge_enforces_size_limits() {
         let capped = merged_into_empty_state(&STATE_EXCEEDING_EVERY_LIMIT);
 
-        assert_eq!(capped.foundings.len(), MAX_INITIAL_CONFIGS);
+        assert_eq!(capped.initial_configs.len(), MAX_INITIAL_CONFIGS);
         assert_eq!(capped.reports.len(), MAX_REPORTS);
         assert_eq!(capped.retired.len(), MAX_RETIRED);
-        assert_eq!(capped.words.len(), MAX_DIRECTIVES);
+        assert_eq!(capped.directives.len(), MAX_DIRECTIVES);
     }
 
     #[test]

@@ -144,7 +144,7 @@ fn cluster_of_earlier_agent(
         .voters
         .iter()
         .filter(|voter| voter.name.as_ref() == Some(&own_name));
-    let mut claims = namesakes.filter_map(|voter| record.knowledge.data_claim_of(voter.id?));
+    let mut claims = namesakes.filter_map(|voter| record.replicated_state.data_claim_of(voter.id?));
 
     let is_claimed = claims.any(|claim| names_local_data(claim, selected, inputs));
     is_claimed.then_some(selected.id)

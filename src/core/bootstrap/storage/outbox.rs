@@ -162,23 +162,23 @@ mod tests {
     /// A message waits until the record is saved. A change that is undone before the save must not strand it.
     #[test]
     fn message_is_released_after_one_save_if_record_changed_back() {
-        let blank = BootstrapRecord::blank(key(0));
+        let empty = BootstrapRecord::empty(key(0));
         let changed = BootstrapRecord {
             cluster_name: Some(name()),
-            ..blank.clone()
+            ..empty.clone()
         };
-        let mut outbox = Outbox::new(name(), blank.clone());
+        let mut outbox = Outbox::new(name(), empty.clone());
         outbox.push(id(1), Body::Ask(7));
 
         // One event changes the record, which holds the message until the next save. A second event undoes the
         // change.
         outbox.commit(&changed);
-        outbox.commit(&blank);
+        outbox.commit(&empty);
         assert_eq!(outbox.poll_message(), None);
 
         // Exactly one save is still requested, although the record equals the one on disk.
-        let unsaved = outbox.poll_save(&blank).unwrap();
-        assert!(outbox.poll_save(&blank).is_none());
+        let unsaved = outbox.poll_save(&empty).unwrap();
+        assert!(outbox.poll_save(&empty).is_none());
 
         outbox.saved(unsaved);
         assert!(outbox.poll_message().is_some());

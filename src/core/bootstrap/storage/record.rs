@@ -52,7 +52,8 @@ pub struct BootstrapRecord {
     pub accepted: Option<AcceptedProposal>,
     /// This node's copy of the bootstrap state that agents replicate: initial configurations, voter lists and operator
     /// commands. Each entry is signed by its author.
-    pub knowledge: ReplicatedState,
+    #[serde(rename = "knowledge")]
+    pub replicated_state: ReplicatedState,
     /// What this agent remembers about starting its local server. It is used to tell a new server from one that has
     /// lost its data.
     pub notes: Option<StartHistory>,
@@ -61,7 +62,8 @@ pub struct BootstrapRecord {
     /// Whether operator commands such as `forget` apply only at the agent that received them, or at all agents. This
     /// comes from the configuration and is not saved.
     #[serde(skip)]
-    pub words: DirectiveScope,
+    #[serde(rename = "words")]
+    pub directive_scope: DirectiveScope,
 }
 
 /// The part of an agent's persistent state that belongs to one cluster name.
@@ -72,8 +74,9 @@ pub struct PerClusterNameState {
     pub promised: Option<Ballot>,
     /// See [`BootstrapRecord::accepted`].
     pub accepted: Option<AcceptedProposal>,
-    /// This node's copy of the bootstrap state that agents replicate; see [`BootstrapRecord::knowledge`].
-    pub knowledge: ReplicatedState,
+    /// This node's copy of the bootstrap state that agents replicate; see [`BootstrapRecord::replicated_state`].
+    #[serde(rename = "knowledge")]
+    pub replicated_state: ReplicatedState,
     /// See [`BootstrapRecord::notes`].
     pub notes: Option<StartHistory>,
 }
@@ -85,7 +88,7 @@ impl PerClusterNameState {
         let Self {
             promised,
             accepted,
-            knowledge: state,
+            replicated_state: state,
             notes: history,
         } = self;
 
@@ -111,7 +114,8 @@ pub struct NodeRecord {
     /// The timestamp of the agent's latest start, which increases with each restart.
     pub epoch: Epoch,
     /// The node's key and bootstrap state.
-    pub founding: BootstrapRecord,
+    #[serde(rename = "founding")]
+    pub bootstrap: BootstrapRecord,
 }
 
 /// A Paxos accept: the initial configuration that this agent accepted, with the ballot and its settings.
@@ -123,28 +127,29 @@ pub struct AcceptedProposal {
     /// The `--bootstrap-expect` or `--founders` setting of that ballot.
     pub terms: FounderExpectation,
     /// The accepted configuration.
-    pub founding: InitialConfig,
+    #[serde(rename = "founding")]
+    pub initial_config: InitialConfig,
 }
 
 impl BootstrapRecord {
     /// Creates the initial persistent state of a new node, with no votes and no cluster.
-    pub fn blank(key: NodeKey) -> Self {
+    pub fn empty(key: NodeKey) -> Self {
         Self {
             key,
             doubt: None,
             cluster_name: None,
             promised: None,
             accepted: None,
-            knowledge: ReplicatedState::default(),
+            replicated_state: ReplicatedState::default(),
             notes: None,
             shelved: BTreeMap::new(),
-            words: DirectiveScope::default(),
+            directive_scope: DirectiveScope::default(),
         }
     }
 
     /// Returns true if operator commands that were issued at other agents apply here, which requires a gossip key.
     pub(crate) fn trusts_remote_directives(&self) -> bool {
-        self.words == DirectiveScope::Everywhere
+        self.directive_scope == DirectiveScope::Everywhere
     }
 
     /// Returns the persistent state after `bootstrap reset`: a new node identity with no votes, which keeps only the
@@ -152,17 +157,21 @@ impl BootstrapRecord {
     /// statement that the old node id is permanently retired. Callers pass `None` if another process is using the old
     /// id, which must then stay valid.
     pub(crate) fn after_reset(&self, key: NodeKey, by: Option<Author>) -> Self {
-        let mut next = Self::blank(key);
+        let mut next = Self::empty(key);
         next.cluster_name.clone_from(&self.cluster_name);
-        next.knowledge.retired.clone_from(&self.knowledge.retired);
-        next.knowledge.words.clone_from(&self.knowledge.words);
+        next.replicated_state
+            .retired
+            .clone_from(&self.replicated_state.retired);
+        next.replicated_state
+            .directives
+            .clone_from(&self.replicated_state.directives);
 
         if let Some(name) = &self.cluster_name
             && let Some(by) = by
         {
             let id = self.node_id();
             let retirement = Signed::new(&self.key, name, Retirement { id, by });
-            next.knowledge.retired.insert(id, retirement);
+            next.replicated_state.retired.insert(id, retirement);
         }
         next
     }
@@ -176,7 +185,7 @@ impl BootstrapRecord {
         let current = PerClusterNameState {
             promised: self.promised,
             accepted: self.accepted.clone(),
-            knowledge: self.knowledge.clone(),
+            replicated_state: self.replicated_state.clone(),
             notes: self.notes.clone(),
         };
         let is_id_unused = current.has_no_trace_of(me)
@@ -191,9 +200,9 @@ impl BootstrapRecord {
             ..self.clone()
         };
         // Any report under the old id says nothing of substance, and is dropped with that id.
-        next.knowledge.reports.remove(&me);
+        next.replicated_state.reports.remove(&me);
         for shelf in next.shelved.values_mut() {
-            shelf.knowledge.reports.remove(&me);
+            shelf.replicated_state.reports.remove(&me);
         }
         Some(next)
     }
@@ -210,7 +219,7 @@ impl BootstrapRecord {
 
     /// Returns the clusters of this name that the node knows, or in which its server has run.
     pub fn cluster_ids(&self, name: &ClusterName) -> BTreeSet<ClusterId> {
-        let record = self.clone().with_cluster_name(name, self.words);
+        let record = self.clone().with_cluster_name(name, self.directive_scope);
         let mut ids: BTreeSet<ClusterId> = record.active_clusters().clusters.into_keys().collect();
         if let Some(history) = &record.notes {
             ids.insert(history.cluster_id);
@@ -228,7 +237,7 @@ impl BootstrapRecord {
     /// operator commands are trusted.
     #[must_use]
     pub(crate) fn with_cluster_name(mut self, name: &ClusterName, scope: DirectiveScope) -> Self {
-        self.words = scope;
+        self.directive_scope = scope;
         let previous_name = self.cluster_name.replace(name.clone());
         let Some(previous_name) = previous_name.filter(|previous| previous != name) else {
             return self;
@@ -237,7 +246,7 @@ impl BootstrapRecord {
         let previous_state = PerClusterNameState {
             promised: self.promised.take(),
             accepted: self.accepted.take(),
-            knowledge: std::mem::take(&mut self.knowledge),
+            replicated_state: std::mem::take(&mut self.replicated_state),
             notes: self.notes.take(),
         };
         if previous_state != PerClusterNameState::default() {
@@ -247,13 +256,13 @@ impl BootstrapRecord {
         let PerClusterNameState {
             promised,
             accepted,
-            knowledge,
+            replicated_state,
             notes,
         } = self.shelved.remove(name).unwrap_or_default();
         Self {
             promised,
             accepted,
-            knowledge,
+            replicated_state,
             notes,
             ..self
         }
@@ -296,9 +305,9 @@ impl BootstrapRecord {
     /// derives the current voter list from theirs.
     pub(crate) fn authority(&self) -> ReportAuthority<'_> {
         ReportAuthority {
-            state: &self.knowledge,
+            state: &self.replicated_state,
             me: self.node_id(),
-            scope: self.words,
+            scope: self.directive_scope,
         }
     }
 
@@ -323,7 +332,7 @@ impl BootstrapRecord {
         };
 
         let mut servers: Vec<(&ServerId, ClusterId)> = Vec::new();
-        for report in self.knowledge.reports.values() {
+        for report in self.replicated_state.reports.values() {
             if let Some(claim) = &report.holds {
                 servers.push((&claim.server_id, claim.cluster_id));
             }
@@ -354,7 +363,7 @@ impl BootstrapRecord {
 
         self.published_ids(active)
             .into_iter()
-            .filter(|(_, original)| self.knowledge.foundings.contains_key(original))
+            .filter(|(_, original)| self.replicated_state.initial_configs.contains_key(original))
             .collect()
     }
 
@@ -362,9 +371,9 @@ impl BootstrapRecord {
     /// that this node voted for is always stored, even beyond the limit on their number.
     pub(crate) fn wants_initial_config(&self, id: ClusterId) -> bool {
         if self.accepted_id() == Some(id) {
-            return !self.knowledge.foundings.contains_key(&id);
+            return !self.replicated_state.initial_configs.contains_key(&id);
         }
-        self.knowledge.wants_initial_config(id)
+        self.replicated_state.wants_initial_config(id)
     }
 
     /// Returns a peer's certificate for the configuration that this node accepted, if this node does not have it yet.
@@ -378,7 +387,7 @@ impl BootstrapRecord {
             return None;
         }
 
-        let certificate = theirs.foundings.get(&accepted)?;
+        let certificate = theirs.initial_configs.get(&accepted)?;
         let is_valid = certificate.id() == accepted && certificate.cluster() == name;
         is_valid.then_some(certificate)
     }
@@ -391,14 +400,19 @@ impl BootstrapRecord {
                 .iter()
                 .any(|acceptance| acceptance.signer() == self.node_id())
         };
-        self.accepted_id() == Some(id) || self.knowledge.foundings.get(&id).is_some_and(is_signed)
+        self.accepted_id() == Some(id)
+            || self
+                .replicated_state
+                .initial_configs
+                .get(&id)
+                .is_some_and(is_signed)
     }
 
     /// Returns the id of the cluster that this node last voted to create.
     pub(crate) fn accepted_id(&self) -> Option<ClusterId> {
         self.accepted
             .as_ref()
-            .map(|accepted| accepted.founding.id())
+            .map(|accepted| accepted.initial_config.id())
     }
 
     /// Returns true if this node knows a cluster that has not been abandoned or replaced.
@@ -412,8 +426,8 @@ impl BootstrapRecord {
         let reported = self.own_group().map(|group| group.cluster_id);
         let id = self.started_cluster().or(reported)?;
 
-        let state = &self.knowledge;
-        let is_replaced = state.foundings.values().any(|other| {
+        let state = &self.replicated_state;
+        let is_replaced = state.initial_configs.values().any(|other| {
             other.replaces(id)
                 && override_proposal::has_accepted(state, other, self.node_id())
                 && override_proposal::is_complete(state, other)
@@ -439,15 +453,15 @@ impl BootstrapRecord {
     /// members.
     pub(crate) fn pending_override(&self) -> Option<&InitialConfig> {
         override_proposal::pending_override(
-            &self.knowledge,
+            &self.replicated_state,
             self.node_id(),
-            &DirectiveEffects::compute(&self.knowledge.words),
+            &DirectiveEffects::compute(&self.replicated_state.directives),
         )
     }
 
     /// Returns the status that this node gossips about its local server.
     pub(crate) fn own_report(&self) -> Option<&Report> {
-        self.knowledge
+        self.replicated_state
             .reports
             .get(&self.node_id())
             .map(Deref::deref)
@@ -455,12 +469,12 @@ impl BootstrapRecord {
 
     /// Returns the voter list that this node has published.
     pub(crate) fn own_group(&self) -> Option<&GroupReport> {
-        self.knowledge.group_of(self.node_id())
+        self.replicated_state.group_of(self.node_id())
     }
 
     /// Returns what this node has published about its server's data.
     pub(crate) fn own_data_claim(&self) -> Option<&ServerDataClaim> {
-        self.knowledge.data_claim_of(self.node_id())
+        self.replicated_state.data_claim_of(self.node_id())
     }
 
     /// Returns true if a server status that this node once gossiped, and that a peer has sent back, proves that the
@@ -538,7 +552,7 @@ impl BootstrapRecord {
         report: Report,
         change: impl FnOnce(&mut MigrationOrigin),
     ) {
-        let previous = self.knowledge.reports.get(&self.node_id());
+        let previous = self.replicated_state.reports.get(&self.node_id());
         let signed = match previous.and_then(MigrationOrigin::of) {
             Some(mut origin) => {
                 change(&mut origin);
@@ -551,7 +565,7 @@ impl BootstrapRecord {
             },
         };
 
-        self.knowledge.reports.insert(self.node_id(), signed);
+        self.replicated_state.reports.insert(self.node_id(), signed);
     }
 }
 
@@ -575,12 +589,12 @@ mod tests {
         let copied_record_with_founders = |founders: [usize; 3]| {
             let initial_config =
                 InitialConfig::new(&name(), ballot, founders.map(founder).into(), None);
-            let mut record = BootstrapRecord::blank(key(me))
+            let mut record = BootstrapRecord::empty(key(me))
                 .with_cluster_name(&name(), DirectiveScope::Everywhere);
             record.doubt = Some(UntrustedRecord::Copied);
             record
-                .knowledge
-                .foundings
+                .replicated_state
+                .initial_configs
                 .insert(initial_config.id(), certify(&initial_config));
 
             record
@@ -644,9 +658,12 @@ mod tests {
             ),
         ] {
             let case = format!("{report:?}");
-            let mut record = BootstrapRecord::blank(key(me))
+            let mut record = BootstrapRecord::empty(key(me))
                 .with_cluster_name(&name(), DirectiveScope::Everywhere);
-            record.knowledge.reports.insert(id(me), signed(me, report));
+            record
+                .replicated_state
+                .reports
+                .insert(id(me), signed(me, report));
 
             let next = record.afresh(key(new_me));
 
@@ -656,7 +673,7 @@ mod tests {
 
     #[test]
     fn promise_counts_as_having_voted() {
-        let mut record = BootstrapRecord::blank(key(0));
+        let mut record = BootstrapRecord::empty(key(0));
         assert!(!record.has_voted());
 
         record.promised = Some(Ballot {

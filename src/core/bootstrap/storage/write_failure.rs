@@ -38,20 +38,20 @@ pub(crate) fn shareable_state(
     latest: &BootstrapRecord,
 ) -> ReplicatedState {
     let me = latest.node_id();
-    let mut reports = latest.knowledge.reports.clone();
+    let mut reports = latest.replicated_state.reports.clone();
 
     // A commitment (a reply to an operator's override, or a voter list that an operator has set here) must not be seen
     // before it is saved, because a restart would forget it. This node's last saved report, if any, is shown instead.
     if has_unsaved_commitment(saved, latest) {
         reports.remove(&me);
-        if let Some(saved_report) = saved.knowledge.reports.get(&me) {
+        if let Some(saved_report) = saved.replicated_state.reports.get(&me) {
             reports.insert(me, saved_report.clone());
         }
     }
 
     ReplicatedState {
         reports,
-        ..saved.knowledge.clone()
+        ..saved.replicated_state.clone()
     }
 }
 
@@ -60,7 +60,7 @@ pub(crate) fn poll_message(outbox: &mut Outbox, latest: &BootstrapRecord) -> Opt
     let mut outgoing =
         outbox.take(|body| matches!(body, Body::Ask(_) | Body::Answer(_) | Body::Known(_)))?;
     if let Body::Answer(response) = &mut outgoing.message.body {
-        response.knowledge = shareable_state(outbox.record(), latest);
+        response.replicated_state = shareable_state(outbox.record(), latest);
     } else if let Body::Known(state) = &mut outgoing.message.body {
         **state = shareable_state(outbox.record(), latest);
     }
@@ -77,7 +77,7 @@ fn has_unsaved_commitment(saved: &BootstrapRecord, latest: &BootstrapRecord) -> 
 
     // A generation that neither the disk nor any peer has can only have been set here.
     let mut newest_known = saved_own.map(generation_of).unwrap_or_default();
-    for (reporter, report) in &latest.knowledge.reports {
+    for (reporter, report) in &latest.replicated_state.reports {
         if *reporter != latest.node_id() {
             newest_known = newest_known.max(generation_of(report));
         }

@@ -76,7 +76,7 @@ fn server_without_lowest_id_proposes_only_after_backoff() {
         ..
     } = BallotTiming::LAN;
     assert!(id(PEER_C) > id(PEER_B));
-    let mut host_c = Host::restarted(fixture::config(PEER_C), BootstrapRecord::blank(key(PEER_C)));
+    let mut host_c = Host::restarted(fixture::config(PEER_C), BootstrapRecord::empty(key(PEER_C)));
     let other_servers = [LOCAL, PEER_B].map(|server| (id(server), peer_entry(server)));
     host_c.set_peer_view(PeerView {
         nodes: other_servers.into(),
@@ -143,7 +143,7 @@ fn refuses_ballots_if_settings_changed_after_accepting_config() {
         Body::Accept(Box::new(Accept {
             ballot: proposal.ballot(),
             terms: expectation,
-            founding: proposal,
+            initial_config: proposal,
             counted: electorate_of(3),
         })),
     );
@@ -176,7 +176,7 @@ fn accepts_config_from_earlier_ballot_despite_address_change() {
         Body::Accept(Box::new(Accept {
             ballot,
             terms: expectation.clone(),
-            founding: initial_config.clone(),
+            initial_config: initial_config.clone(),
             counted: electorate_of(3),
         }))
     };
@@ -249,12 +249,12 @@ fn founder_timeout_does_not_restart_with_each_ballot() {
     let accepted = Some(AcceptedProposal {
         ballot: earlier.ballot(),
         terms: expectation,
-        founding: earlier.clone(),
+        initial_config: earlier.clone(),
     });
     let disk = BootstrapRecord {
         promised: Some(earlier.ballot()),
         accepted,
-        ..BootstrapRecord::blank(key(LOCAL))
+        ..BootstrapRecord::empty(key(LOCAL))
     };
     let only_b_and_c_alive = || view_with_peers(2);
     let mut host = Host::restarted(config_expecting(3), disk);
@@ -561,7 +561,8 @@ fn large_ballot_needs_all_but_two_servers_in_both_phases() {
 
     host.receive(PEER_G, accepted(PEER_G, ballot, initial_config));
     assert_eq!(host.decision(), "bootstrap");
-    let acceptances = host.disk.knowledge.foundings[&initial_config.id()].acceptances();
+    let acceptances =
+        host.disk.replicated_state.initial_configs[&initial_config.id()].acceptances();
     assert!(
         acceptances
             .iter()
@@ -673,7 +674,7 @@ fn may_vote_is_true_for_participants_and_past_voters() {
             round: 1,
             node: id(PEER_B),
         }),
-        ..BootstrapRecord::blank(key(LOCAL))
+        ..BootstrapRecord::empty(key(LOCAL))
     };
 
     for (config, may_vote) in [
@@ -758,7 +759,7 @@ fn acceptor_rejects_invalid_initial_configs() {
         let accept = Accept {
             ballot,
             terms: expectation,
-            founding: initial_config,
+            initial_config,
             counted: electorate_of(3),
         };
 
@@ -773,25 +774,26 @@ fn acceptor_rejects_invalid_initial_configs() {
 fn vote_for_retired_cluster_is_void() {
     let is_bound_by_vote = |record: &BootstrapRecord| record.binding_accept().is_some();
     let initial_config = founded_by([LOCAL, PEER_B, PEER_C]);
-    let mut voted = BootstrapRecord::blank(key(LOCAL));
+    let mut voted = BootstrapRecord::empty(key(LOCAL));
     voted.accepted = Some(AcceptedProposal {
         ballot: initial_config.ballot(),
         terms: three_founders(),
-        founding: initial_config.clone(),
+        initial_config: initial_config.clone(),
     });
     assert!(is_bound_by_vote(&voted));
 
     let mut one_founder_left = voted.clone();
-    one_founder_left.knowledge.retired = retired_ids([LOCAL, PEER_B]);
+    one_founder_left.replicated_state.retired = retired_ids([LOCAL, PEER_B]);
     assert!(is_bound_by_vote(&one_founder_left));
 
     let mut no_founder_left = voted.clone();
-    no_founder_left.knowledge.retired = retired_ids([LOCAL, PEER_B, PEER_C]);
+    no_founder_left.replicated_state.retired = retired_ids([LOCAL, PEER_B, PEER_C]);
     assert!(!is_bound_by_vote(&no_founder_left));
 
     // Ballots run only while no cluster is active, so one that has a certificate must have been abandoned.
     let mut abandoned = voted;
-    abandoned.knowledge.foundings = [(initial_config.id(), certify(&initial_config))].into();
+    abandoned.replicated_state.initial_configs =
+        [(initial_config.id(), certify(&initial_config))].into();
     assert!(!is_bound_by_vote(&abandoned));
 }
 
@@ -863,13 +865,13 @@ fn founder_timeout_starts_when_contact_is_lost() {
     let accepted = Some(AcceptedProposal {
         ballot: proposal.ballot(),
         terms: expectation,
-        founding: proposal,
+        initial_config: proposal,
     });
     let mut host = Host::restarted(
         config_expecting(3),
         BootstrapRecord {
             accepted,
-            ..BootstrapRecord::blank(key(LOCAL))
+            ..BootstrapRecord::empty(key(LOCAL))
         },
     );
 
@@ -1014,7 +1016,7 @@ fn attestation_follows_server_report() {
     assert_eq!(host.machine.attestation(), Attestation::Silent);
 
     host.server_reports(empty_server("a"));
-    assert_eq!(host.machine.attestation(), Attestation::Blank);
+    assert_eq!(host.machine.attestation(), Attestation::Empty);
 
     host.server_reports(server_with_data("a"));
     assert_eq!(host.machine.attestation(), Attestation::HoldsData);

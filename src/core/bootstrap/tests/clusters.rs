@@ -24,13 +24,13 @@ fn merges_state_only_from_response_with_matching_nonce() {
 
     let certificates = [(cluster.id(), certify(&cluster))].into();
     let state = ReplicatedState {
-        foundings: certificates,
+        initial_configs: certificates,
         ..ReplicatedState::default()
     };
     let answer = |number| {
         Body::Answer(Box::new(ReplicatedStateResponse {
             number,
-            knowledge: state.clone(),
+            replicated_state: state.clone(),
         }))
     };
     deliver(&mut host, answer(number ^ 1));
@@ -88,7 +88,7 @@ fn server_with_foreign_data_waits_and_publishes_nothing() {
     let sent = host.save_and_send();
 
     assert_eq!(host.reasons(), ["server_disagrees"]);
-    assert!(host.disk.knowledge.reports.is_empty(), "{sent:?}");
+    assert!(host.disk.replicated_state.reports.is_empty(), "{sent:?}");
     assert!(sent.is_empty(), "{sent:?}");
 }
 
@@ -339,7 +339,7 @@ fn ignores_initial_config_with_mismatched_id() {
     host.receive(
         PEER_B,
         Body::Known(Box::new(ReplicatedState {
-            foundings: certificates,
+            initial_configs: certificates,
             ..ReplicatedState::default()
         })),
     );
@@ -352,12 +352,12 @@ fn ignores_initial_config_with_mismatched_id() {
 fn state_digest_depends_on_the_known_cluster() {
     let one = founded_in(Round(1), [LOCAL, PEER_B, PEER_C]);
     let other = founded_in(Round(2), [LOCAL, PEER_B, PEER_C]);
-    let blank = Host::new(config_expecting(3));
+    let empty = Host::new(config_expecting(3));
     let knows_one = Host::with_initial_config(config_expecting(3), &one);
     let knows_other = Host::with_initial_config(config_expecting(3), &other);
-    let digest_of = |host: &Host| host.machine.knowledge();
+    let digest_of = |host: &Host| host.machine.replicated_state();
 
-    assert_eq!(digest_of(&blank), None);
+    assert_eq!(digest_of(&empty), None);
     assert!(digest_of(&knows_one).is_some());
     assert_ne!(digest_of(&knows_one), digest_of(&knows_other));
 }
@@ -366,10 +366,10 @@ fn state_digest_depends_on_the_known_cluster() {
 fn exposes_certificate_once_cluster_is_known() {
     let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
 
-    let blank = Host::new(config_expecting(3));
+    let empty = Host::new(config_expecting(3));
     let informed = Host::with_initial_config(config_expecting(3), &cluster);
 
-    assert_eq!(blank.machine.certificate(), None);
+    assert_eq!(empty.machine.certificate(), None);
     assert_eq!(informed.machine.certificate(), Some(&certify(&cluster)));
 }
 
@@ -402,7 +402,7 @@ fn state_mentions_reporters_but_only_founders_and_voters_have_authority() {
         voter_list(cluster.id(), Index(1), [LOCAL, PEER_B, LATER_VOTER]),
     );
 
-    let state = &host.disk.knowledge;
+    let state = &host.disk.replicated_state;
     assert!(state.mentions(id(FOUNDER)));
     assert!(state.mentions(id(LATER_VOTER)));
     assert!(state.mentions(id(OUTSIDER)));

@@ -40,12 +40,12 @@ fn cluster_id_from_data(data: &str) -> Option<ClusterId> {
 
 /// Creates the agent `me` without state. `data` is that of all hosts, and its peers advertise the cluster `known`.
 fn agent_without_state(me: usize, data: [&str; 3], known: Option<ClusterId>) -> Host {
-    let mut host = Host::restarted(fixture::config(me), BootstrapRecord::blank(key(me)));
+    let mut host = Host::restarted(fixture::config(me), BootstrapRecord::empty(key(me)));
     let entry = |peer: usize| {
         let attestation = if has_data(data[peer]) {
             Attestation::HoldsData
         } else {
-            Attestation::Blank
+            Attestation::Empty
         };
         (
             id(peer),

@@ -80,7 +80,7 @@ fn reset_of_established_member_needs_consent_to_data_loss_and_retires_its_id() {
     assert_eq!(new_record.node_id(), id(NEW_IDENTITY));
     assert_eq!(
         new_record
-            .knowledge
+            .replicated_state
             .retired
             .keys()
             .copied()
@@ -150,7 +150,7 @@ fn servers_of_retired_cluster_still_count_towards_server_limit() {
 fn last_generation(server: usize) -> LastNodeGeneration {
     LastNodeGeneration {
         epoch: crate::node::Epoch(5),
-        bump: 0,
+        rejoins: 0,
         addr: founder(server).addr,
     }
 }
@@ -220,7 +220,7 @@ fn live_local_and_unknown_nodes_cannot_be_forgotten() {
 
         assert_eq!(result, Err(refusal), "node {node}");
         host.save_and_send();
-        let stored_directives = host.disk.knowledge.words.len();
+        let stored_directives = host.disk.replicated_state.directives.len();
         assert_eq!(stored_directives, 0, "node {node}");
     }
 }
@@ -255,7 +255,7 @@ fn node_refutes_its_tombstone_with_new_report_number() {
         host.disk.own_report().unwrap().number,
         reports_published + 1
     );
-    assert!(!host.disk.knowledge.is_forgotten(id(LOCAL)));
+    assert!(!host.disk.replicated_state.is_forgotten(id(LOCAL)));
 }
 
 #[test]
@@ -350,7 +350,7 @@ fn tombstone_without_gossip_key_is_removed_when_node_returns() {
     forget_node(&mut host, REPORTER);
     host.save_and_send();
 
-    let stored_directives = |host: &Host| host.disk.knowledge.words.len();
+    let stored_directives = |host: &Host| host.disk.replicated_state.directives.len();
     assert_eq!(stored_directives(&host), 1, "the tombstone");
     assert!(!host.reasons().contains(&"claim_unconfirmed"));
 
@@ -377,7 +377,7 @@ fn gone_directive_is_hidden_while_node_responds() {
             .unwrap();
     }
     let shown = |host: &Host| {
-        let listed_directives = host.machine.words();
+        let listed_directives = host.machine.directives();
         listed_directives
             .iter()
             .filter_map(|directive| directive.said.gone())
@@ -436,7 +436,7 @@ fn state_with_tombstones(tombstones: &[NodeTombstone]) -> ReplicatedState {
             by: anonymous_author(),
         };
         state
-            .words
+            .directives
             .insert(directive.id(), signed(PEER_B, directive));
     }
     state

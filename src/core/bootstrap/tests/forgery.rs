@@ -47,8 +47,8 @@ fn hosts_at_each_stage() -> Vec<Host> {
         }
     };
 
-    let mut blank = knowing(&one);
-    blank.server_reports(empty_server("s0"));
+    let mut empty = knowing(&one);
+    empty.server_reports(empty_server("s0"));
 
     let mut told = knowing(&one);
     told.server_asks_for_decision(Some(&"s0".to_owned().try_into().unwrap()));
@@ -96,7 +96,7 @@ fn hosts_at_each_stage() -> Vec<Host> {
         .unwrap();
 
     let mut all = vec![
-        ("bootstrap", blank),
+        ("bootstrap", empty),
         ("bootstrap", told),
         ("bootstrap", begun),
         ("resume", runs),
@@ -132,7 +132,7 @@ fn forged_states(known: ClusterId) -> Vec<(&'static str, ReplicatedState)> {
             .map(|by| acceptance(*by, ballot(0), &expectation, &initial_config));
         let cert = Certificate::new(initial_config.clone(), signed).unwrap();
         ReplicatedState {
-            foundings: [(initial_config.id(), cert)].into(),
+            initial_configs: [(initial_config.id(), cert)].into(),
             ..ReplicatedState::default()
         }
     };
@@ -151,7 +151,7 @@ fn forged_states(known: ClusterId) -> Vec<(&'static str, ReplicatedState)> {
             ..Report::default()
         };
         ReplicatedState {
-            foundings: [(initial_config.id(), certify(&initial_config))].into(),
+            initial_configs: [(initial_config.id(), certify(&initial_config))].into(),
             reports: ATTACKER_NODES
                 .map(|by| (id(by), signed(by, lie.clone())))
                 .into(),
@@ -366,7 +366,7 @@ fn replacement_agent_has_authority_with_key_or_if_no_voter_is_alive() {
     let index_in_effect = |scope, other_peers: Contact| {
         let mut host = Host::with_initial_config(
             Config {
-                words: scope,
+                directive_scope: scope,
                 ..config_expecting(3)
             },
             &cluster,
@@ -417,7 +417,7 @@ fn adopted_cluster_without_key_trusts_only_locally_listed_voters() {
     let outsider_index = 8;
     let index_in_effect = |scope, local_list: Option<[usize; 2]>| {
         let mut host = Host::new(Config {
-            words: scope,
+            directive_scope: scope,
             ..config_expecting(3)
         });
         host.set_peer_view(view_with_peers(6));
@@ -459,7 +459,7 @@ fn contested_server_has_no_agent_without_key_or_authority() {
     let holder = |scope, claimants: &[usize]| {
         let mut host = Host::with_initial_config(
             Config {
-                words: scope,
+                directive_scope: scope,
                 ..config_expecting(3)
             },
             &cluster,
@@ -540,7 +540,7 @@ fn cluster_is_replaced_once_majority_of_founders_accept_override() {
 
         let override_accepted_by_leavers = ReplicatedState {
             reports,
-            foundings: certificates,
+            initial_configs: certificates,
             ..ReplicatedState::default()
         };
         host.receive(PEER_B, Body::Known(Box::new(override_accepted_by_leavers)));

@@ -86,7 +86,7 @@ fn member_of_running_cluster_neither_issues_nor_follows_override() {
     issuer.receive(PEER_E, report_push(PEER_E, report_accepting(replacement)));
 
     // The server of another founder reports that it does.
-    let mut member = Host::restarted(fixture::config(PEER_C), BootstrapRecord::blank(key(PEER_C)));
+    let mut member = Host::restarted(fixture::config(PEER_C), BootstrapRecord::empty(key(PEER_C)));
     member.receive(PEER_B, config_push(&original));
     member
         .server_reports_cluster(&cluster_report(original.id(), Index(1), &[]))
@@ -406,16 +406,16 @@ fn superseded_override_is_no_longer_pending() {
 
     // The local node has accepted the earlier override, which still waits for `PEER_E`.
     let mut record =
-        BootstrapRecord::blank(key(LOCAL)).with_cluster_name(&name(), DirectiveScope::Everywhere);
-    record.knowledge.reports = [consent(LOCAL, &earlier)].into();
-    record.knowledge.foundings = [&earlier, &later]
+        BootstrapRecord::empty(key(LOCAL)).with_cluster_name(&name(), DirectiveScope::Everywhere);
+    record.replicated_state.reports = [consent(LOCAL, &earlier)].into();
+    record.replicated_state.initial_configs = [&earlier, &later]
         .map(|initial_config| (initial_config.id(), certify(initial_config)))
         .into();
     assert_eq!(record.pending_override(), Some(&earlier));
 
     // Both founders of the later override accept it. It takes effect, and supersedes the earlier one that it names.
     record
-        .knowledge
+        .replicated_state
         .reports
         .extend([consent(PEER_E, &later), consent(PEER_F, &later)]);
     assert_eq!(record.pending_override(), None);
@@ -458,7 +458,7 @@ fn override_supersedes_named_and_unestablished_clusters() {
             ..Report::default()
         };
         let state = ReplicatedState {
-            foundings: [&original, &replacement]
+            initial_configs: [&original, &replacement]
                 .map(|initial_config| (initial_config.id(), certify(initial_config)))
                 .into(),
             reports: [
@@ -591,7 +591,7 @@ fn override_accepted_by(replacement: &InitialConfig, servers: [usize; 2]) -> Bod
         reports: servers
             .map(|server| (id(server), signed(server, report.clone())))
             .into(),
-        foundings: [(replacement.id(), certify(replacement))].into(),
+        initial_configs: [(replacement.id(), certify(replacement))].into(),
         ..ReplicatedState::default()
     }))
 }

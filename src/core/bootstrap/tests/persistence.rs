@@ -22,7 +22,7 @@ fn messages_and_decision_are_held_until_record_is_saved() {
     };
     let body = Body::Answer(Box::new(ReplicatedStateResponse {
         number: nonce,
-        knowledge: *state,
+        replicated_state: *state,
     }));
     host.machine
         .handle_message(id(PEER_B), &message_with(body), host.now);
@@ -114,7 +114,7 @@ fn reset_does_not_retire_id_used_by_another_process() {
             .reset(key(NEW_IDENTITY), DataLoss::Refused, anonymous_author())
             .unwrap();
         assert_eq!(
-            new_record.knowledge.retired.len(),
+            new_record.replicated_state.retired.len(),
             retired_count,
             "duplicate: {duplicate:?}"
         );
@@ -137,7 +137,7 @@ fn fault_stops_voting_saving_and_bootstrap() {
 
     // A healthy founder would save this configuration and bootstrap. This one writes nothing, and waits.
     host.receive(PEER_B, config_push(&founded_by([LOCAL, PEER_B, PEER_C])));
-    assert_eq!(host.disk, BootstrapRecord::blank(key(LOCAL)));
+    assert_eq!(host.disk, BootstrapRecord::empty(key(LOCAL)));
     assert!(host.reasons().contains(&"fault"));
 }
 
@@ -226,7 +226,7 @@ fn failed_save_holds_messages_and_changes_until_retry_succeeds() {
             .any(|(_, body)| matches!(body, Body::Promise(_))),
         "{sent:?}"
     );
-    let reported_cluster = host.disk.knowledge.reports[&id(LOCAL)]
+    let reported_cluster = host.disk.replicated_state.reports[&id(LOCAL)]
         .group
         .as_ref()
         .unwrap()
@@ -329,7 +329,7 @@ fn record_round_trips_as_json_and_rejects_unknown_fields() {
     let read = serde_json::from_str::<BootstrapRecord>(&json).unwrap();
     assert_eq!(
         BootstrapRecord {
-            words: host.disk.words,
+            directive_scope: host.disk.directive_scope,
             ..read
         },
         host.disk
@@ -360,7 +360,7 @@ fn ballot_and_state_messages_round_trip_as_cbor() {
         Body::Accept(Box::new(Accept {
             ballot,
             terms: three_founders(),
-            founding: initial_config.clone(),
+            initial_config: initial_config.clone(),
             counted: electorate_of(3),
         })),
         accepted(PEER_B, ballot, &initial_config),
@@ -374,7 +374,7 @@ fn ballot_and_state_messages_round_trip_as_cbor() {
         Body::Ask(7),
         Body::Answer(Box::new(ReplicatedStateResponse {
             number: 7,
-            knowledge: host.disk.knowledge.clone(),
+            replicated_state: host.disk.replicated_state.clone(),
         })),
     ];
 

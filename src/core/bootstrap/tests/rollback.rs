@@ -52,13 +52,13 @@ fn guard_asks_voter_at_new_address_and_opens_on_its_answer() {
     let held_by_guard = ["not_admitted"];
     assert_eq!(host.reasons(), held_by_guard);
 
-    // `PEER_B` appears with another machine's addresses. It advertises the same state digest (`knowledge`) as the host,
+    // `PEER_B` appears with another machine's addresses. It advertises the same state digest (`replicated_state`) as the host,
     // so only the guard has a reason to ask for its state.
     let mut view = view_with_peers(1);
     let peer = view.nodes.get_mut(&id(PEER_B)).unwrap();
     let unused_host = 8;
     let other_machine = founder(unused_host);
-    peer.knowledge = host.machine.knowledge();
+    peer.replicated_state = host.machine.replicated_state();
     peer.founder = Founder {
         id: id(PEER_B),
         ..other_machine
@@ -76,7 +76,7 @@ fn guard_asks_voter_at_new_address_and_opens_on_its_answer() {
         PEER_B,
         Body::Answer(Box::new(ReplicatedStateResponse {
             number,
-            knowledge: ReplicatedState::default(),
+            replicated_state: ReplicatedState::default(),
         })),
     );
     assert_eq!(host.wait(SECOND), [], "the request is not repeated");
@@ -109,7 +109,7 @@ fn wait_one_second_with_peer_b_answering(host: &mut Host) {
         {
             let response = ReplicatedStateResponse {
                 number,
-                knowledge: ReplicatedState::default(),
+                replicated_state: ReplicatedState::default(),
             };
             host.receive(PEER_B, Body::Answer(Box::new(response)));
         }

@@ -180,7 +180,7 @@ fn ignores_empty_data_response_from_before_restart() {
     host.save_and_send();
 
     // The started server is found empty. It may bootstrap again once the other founders have answered two rounds of
-    // probes (`Look`) with "no data" (`Blank`).
+    // probes (`Look`) with "no data" (`Empty`).
     let still_empty = one_off(empty_server("first"));
     let mut responses = Vec::new();
     let mut host = Host::restarted(config_expecting(3), host.disk);
@@ -189,16 +189,16 @@ fn ignores_empty_data_response_from_before_restart() {
     for _round in 0..2 {
         for (to, body) in host.wait(SECOND / 2) {
             if let Body::Look(probe) = body {
-                let blank = Body::Blank(EmptyDataProbe {
+                let empty = Body::Empty(EmptyDataProbe {
                     holds: false,
                     ..probe
                 });
                 let peer = if to == id(PEER_C) { PEER_C } else { PEER_B };
-                responses.push((peer, blank));
+                responses.push((peer, empty));
             }
         }
-        for (from, blank) in responses.clone() {
-            host.receive(from, blank);
+        for (from, empty) in responses.clone() {
+            host.receive(from, empty);
         }
     }
     assert_eq!(host.decision(), "bootstrap");
@@ -209,8 +209,8 @@ fn ignores_empty_data_response_from_before_restart() {
     host.pass_rollback_guard();
     host.server_reports(still_empty);
     for _round in 0..2 {
-        for (from, blank) in responses.clone() {
-            host.receive(from, blank);
+        for (from, empty) in responses.clone() {
+            host.receive(from, empty);
         }
     }
     assert_eq!(
@@ -264,7 +264,7 @@ fn passed_empty_data_check_allows_exactly_one_bootstrap_response() {
     let mut sent = host.save_and_send();
     for _round in 0..2 {
         let probe = first_empty_data_probe(&sent);
-        let no_data = Body::Blank(EmptyDataProbe {
+        let no_data = Body::Empty(EmptyDataProbe {
             holds: false,
             ..probe
         });
@@ -393,11 +393,11 @@ fn founder_that_voted_bootstraps_although_its_settings_have_changed() {
     let vote = AcceptedProposal {
         ballot: cluster.ballot(),
         terms: three_founders(),
-        founding: cluster.clone(),
+        initial_config: cluster.clone(),
     };
     let disk = BootstrapRecord {
         accepted: Some(vote),
-        ..BootstrapRecord::blank(key(LOCAL))
+        ..BootstrapRecord::empty(key(LOCAL))
     };
     let mut non_signer = Host::restarted(config_expecting(5), disk);
     non_signer.receive(
@@ -854,7 +854,7 @@ fn empty_founder_about_to_bootstrap(cluster: &InitialConfig) -> Host {
     host
 }
 
-/// A peer asks (`Look`) whether the local server is empty (`Blank`). A founder that sets `holds`, in a question or an
+/// A peer asks (`Look`) whether the local server is empty (`Empty`). A founder that sets `holds`, in a question or an
 /// answer, makes the host delay its server's start, so that the server stays empty during that founder's check.
 #[test]
 fn responds_to_empty_data_check_and_delays_local_start() {
@@ -880,19 +880,19 @@ fn responds_to_empty_data_check_and_delays_local_start() {
 
         let mut asked = empty_founder_about_to_bootstrap(&cluster);
         let sent = asked.receive(sender, Body::Look(probe));
-        let (_, Body::Blank(answer)) = &sent[0] else {
+        let (_, Body::Empty(answer)) = &sent[0] else {
             panic!("{case}: {sent:?}")
         };
         assert!(!answer.holds, "the host runs no check of its own: {case}");
         assert_eq!(asked.decision(), expected_decision, "{case}");
 
         let mut answered = empty_founder_about_to_bootstrap(&cluster);
-        answered.receive(sender, Body::Blank(probe));
+        answered.receive(sender, Body::Empty(probe));
         assert_eq!(answered.decision(), expected_decision, "{case}");
     }
 }
 
-/// `Look` asks whether a founder is empty, `Blank` confirms it and `NotBlank` does not. In each, `holds` asks the
+/// `Look` asks whether a founder is empty, `Empty` confirms it and `NotEmpty` does not. In each, `holds` asks the
 /// recipient to delay its server's start.
 #[test]
 fn empty_data_check_of_another_cluster_is_denied_and_delays_nothing() {
@@ -905,19 +905,19 @@ fn empty_data_check_of_another_cluster_is_denied_and_delays_nothing() {
 
     let mut asked = empty_founder_about_to_bootstrap(&cluster);
     let sent = asked.receive(PEER_B, Body::Look(foreign_probe));
-    let (_, Body::NotBlank(answer)) = &sent[0] else {
+    let (_, Body::NotEmpty(answer)) = &sent[0] else {
         panic!("{sent:?}")
     };
     assert!(!answer.holds, "the host runs no check of its own");
     assert_eq!(asked.decision(), "bootstrap");
 
     let mut answered = empty_founder_about_to_bootstrap(&cluster);
-    answered.receive(PEER_B, Body::Blank(foreign_probe));
+    answered.receive(PEER_B, Body::Empty(foreign_probe));
     assert_eq!(answered.decision(), "bootstrap");
 }
 
 /// A founder asks (`Look`) whether the others are empty, in order to bootstrap again. A voter list shows that the
-/// cluster has run, so even an empty host then denies it (`NotBlank`).
+/// cluster has run, so even an empty host then denies it (`NotEmpty`).
 #[test]
 fn empty_data_check_is_denied_once_cluster_is_established() {
     let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
@@ -932,7 +932,7 @@ fn empty_data_check_is_denied_once_cluster_is_established() {
     };
     let sent = host.receive(PEER_B, Body::Look(probe));
 
-    let (_, Body::NotBlank(answer)) = &sent[0] else {
+    let (_, Body::NotEmpty(answer)) = &sent[0] else {
         panic!("{sent:?}")
     };
     assert!(
@@ -1075,7 +1075,7 @@ fn start_history_records_member_number() {
 
     for (server, number) in [(LOCAL, 1), (PEER_C, 3)] {
         let mut host =
-            Host::restarted(fixture::config(server), BootstrapRecord::blank(key(server)));
+            Host::restarted(fixture::config(server), BootstrapRecord::empty(key(server)));
         host.receive(PEER_B, config_push(&cluster));
 
         host.server_reports(server_with_data("a"));

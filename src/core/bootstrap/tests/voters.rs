@@ -436,7 +436,7 @@ fn operator_voter_list_is_refused_on_host_that_is_neither_founder_nor_voter() {
     host.save_and_send();
 
     // A host that has only heard of the cluster does not.
-    let mut outsider = Host::restarted(config_expecting(3), BootstrapRecord::blank(key(OUTSIDER)));
+    let mut outsider = Host::restarted(config_expecting(3), BootstrapRecord::empty(key(OUTSIDER)));
     outsider.receive(LOCAL, full_state_push(&host));
     let adopt = EstablishedReport {
         adopt: true,
@@ -1059,7 +1059,7 @@ fn refused_adoption_abandons_no_cluster() {
     host.save_and_send();
     assert_eq!(host.machine.cluster().unwrap().id, known.id());
     assert!(
-        host.disk.knowledge.words.is_empty(),
+        host.disk.replicated_state.directives.is_empty(),
         "no directive to abandon a cluster is stored"
     );
     assert_eq!(

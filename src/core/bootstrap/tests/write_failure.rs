@@ -86,7 +86,7 @@ fn search_all_event_sequences(rule: Rule) -> Option<(&'static str, bool, [Event;
     let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
     let disks = [0, 1].map(|number| {
         let mut host =
-            Host::restarted(fixture::config(number), BootstrapRecord::blank(key(number)));
+            Host::restarted(fixture::config(number), BootstrapRecord::empty(key(number)));
         host.receive(PEER_C, config_push(&cluster));
         host.server_requests_start(launched(number, Some(SAVED_STARTS)));
         host.server_reports_cluster(&cluster_report(cluster.id(), Index(1), &[]))

@@ -124,7 +124,7 @@ impl FlapDetector {
             self.resume_degraded(id, before.since, now);
         }
 
-        let has_rejoined = before.peer.bump() < after.peer.bump();
+        let has_rejoined = before.peer.rejoins() < after.peer.rejoins();
         let is_disturbance = self.record_status(id, before.status, after.status, has_rejoined, now);
 
         if is_disturbance || has_refuted_late || unseen_refutations > 0 {

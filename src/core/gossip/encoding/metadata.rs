@@ -58,7 +58,7 @@ struct EncodedMetadata {
     /// True if the node has not yet voted in the bootstrap protocol.
     #[n(13)]
     has_not_voted: Option<bool>,
-    /// The version of the agent, for display only.
+    /// The version of the agent, by which outdated releases are refused.
     #[n(14)]
     agent_version: Option<String>,
     /// The operator's tags that the reserved ones displace from `tags`, which holds at most `MAX_TAGS`.
@@ -101,7 +101,7 @@ pub(crate) fn encode_with_version(
     let (tags, extra_tags) = split_tags(&metadata.tags);
 
     // An optional field is left out if it has the value that decoding assumes.
-    let summary = &metadata.founding;
+    let summary = &metadata.bootstrap;
     let encoded = EncodedMetadata {
         name: metadata.name.as_str().to_owned(),
         observer: metadata.role == Role::Observer,
@@ -114,12 +114,12 @@ pub(crate) fn encode_with_version(
         established: summary.established.then_some(true),
         holds_data: match summary.attestation {
             Attestation::Silent => None,
-            Attestation::Blank => Some(false),
+            Attestation::Empty => Some(false),
             Attestation::HoldsData => Some(true),
         },
         server_up: summary.server_up,
         named: summary.named,
-        state_digest: summary.knowledge,
+        state_digest: summary.replicated_state,
         has_no_vote: (!summary.may_vote).then_some(true),
         has_not_voted: (!summary.has_voted).then_some(true),
         agent_version: version.map(str::to_owned),
@@ -178,18 +178,18 @@ pub(crate) fn decode_with_version(
         expect: encoded.expect,
         endpoints: Endpoints::new(),
         tags: Tags::new(),
-        founding: BootstrapSummary {
+        bootstrap: BootstrapSummary {
             cluster_id: encoded.cluster_id,
             config_index: encoded.config_index.unwrap_or(0),
             established: encoded.established.unwrap_or(false),
             attestation: match encoded.holds_data {
                 None => Attestation::Silent,
-                Some(false) => Attestation::Blank,
+                Some(false) => Attestation::Empty,
                 Some(true) => Attestation::HoldsData,
             },
             server_up: encoded.server_up,
             named: encoded.named,
-            knowledge: encoded.state_digest,
+            replicated_state: encoded.state_digest,
             may_vote: encoded.has_no_vote != Some(true),
             has_voted: encoded.has_not_voted != Some(true),
         },
@@ -238,14 +238,14 @@ mod tests {
             expect: NonZeroU16::new(3),
             endpoints: [("raft".parse().unwrap(), "10.0.0.1:5001".to_owned())].into(),
             tags: [("zone".parse().unwrap(), "a".to_owned())].into(),
-            founding: BootstrapSummary {
+            bootstrap: BootstrapSummary {
                 cluster_id: Some([7; 16].into()),
                 config_index: 3,
                 established: true,
                 attestation: Attestation::HoldsData,
                 server_up: Some(true),
                 named: Some(5),
-                knowledge: Some(9),
+                replicated_state: Some(9),
                 may_vote: false,
                 has_voted: false,
             },

@@ -58,8 +58,8 @@ const MAX_OLD_GENERATIONS: usize = 3;
 /// takes a new identity each time it rejoins. A sender that missed the change would get no ack and declare the old
 /// identity failed.
 pub(crate) fn prober_of_old_generation(payload: &[u8], me: &Peer) -> Option<Peer> {
-    for bump in (0..me.bump()).rev().take(MAX_OLD_GENERATIONS) {
-        let old_identity = me.with_generation(me.epoch(), bump);
+    for rejoins in (0..me.rejoins()).rev().take(MAX_OLD_GENERATIONS) {
+        let old_identity = me.with_generation(me.epoch(), rejoins);
         let message = restore(payload, &old_identity)?;
         let is_addressed_to_it = !message.is_empty();
         if is_addressed_to_it {

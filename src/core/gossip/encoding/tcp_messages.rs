@@ -576,7 +576,7 @@ pub(crate) fn entry_hash(peer: &Peer, active: bool, stamp: Option<Stamp>) -> Ent
     let mut hash = Sha256::new();
     hash.update(peer.id.as_bytes());
     hash.update(peer.epoch().0.to_be_bytes());
-    hash.update(peer.bump().to_be_bytes());
+    hash.update(peer.rejoins().to_be_bytes());
     hash.update([u8::from(active)]);
     if let Some(stamp) = stamp {
         hash.update(stamp.epoch.0.to_be_bytes());

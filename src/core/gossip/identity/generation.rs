@@ -476,7 +476,7 @@ impl GossipComponents {
         self.members.store_records(others);
         self.actions.push_front(
             own.iter()
-                .map(|record| Action::HandleForeignGeneration(*record.life())),
+                .map(|record| Action::HandleForeignGeneration(*record.generation())),
         );
     }
 

@@ -6,7 +6,7 @@ use bytes::{Buf, BufMut};
 
 use crate::node::{Epoch, NodeId};
 
-/// A node's identity in the SWIM protocol: its id, address, start timestamp (epoch) and rejoin count (`bump`). A node
+/// A node's identity in the SWIM protocol: its id, address, start timestamp (epoch) and rejoin count (`rejoins`). A node
 /// gets a new identity, called a generation, when it restarts or when it rejoins after being declared failed.
 ///
 /// Equality ignores the address, because a node can only move by restarting. The struct is 43 bytes with no padding,
@@ -41,15 +41,15 @@ impl PeerSlot {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct GenerationNumber {
     pub(crate) epoch: Epoch,
-    pub(crate) bump: u16,
+    pub(crate) rejoins: u16,
 }
 
 impl Peer {
-    /// Creates a peer that gossips at `addr`. `epoch` identifies the node's current run, and `bump` counts how often it
+    /// Creates a peer that gossips at `addr`. `epoch` identifies the node's current run, and `rejoins` counts how often it
     /// has rejoined in that run after being declared failed. Only the IP, the port and 48 bits of the epoch are kept; a
     /// larger epoch is clamped to [`Epoch::LAST`].
-    pub fn new(id: NodeId, addr: SocketAddr, epoch: Epoch, bump: u16) -> Self {
-        let order = (epoch.min(Epoch::LAST).0 << 16) | u64::from(bump);
+    pub fn new(id: NodeId, addr: SocketAddr, epoch: Epoch, rejoins: u16) -> Self {
+        let order = (epoch.min(Epoch::LAST).0 << 16) | u64::from(rejoins);
         PeerSlot {
             order: order.to_be_bytes(),
             ip: addr.ip(),
@@ -69,7 +69,7 @@ impl Peer {
     }
 
     /// Returns how often the node has rejoined since its agent started, after being declared failed.
-    pub fn bump(&self) -> u16 {
+    pub fn rejoins(&self) -> u16 {
         let [.., high, low] = self.slot.order;
         u16::from_be_bytes([high, low])
     }
@@ -78,7 +78,7 @@ impl Peer {
     pub(crate) fn generation(&self) -> GenerationNumber {
         GenerationNumber {
             epoch: self.epoch(),
-            bump: self.bump(),
+            rejoins: self.rejoins(),
         }
     }
 
@@ -88,16 +88,16 @@ impl Peer {
     }
 
     /// Returns the same node and address with a different generation (start timestamp and rejoin count).
-    pub(crate) fn with_generation(&self, epoch: Epoch, bump: u16) -> Self {
-        Self::new(self.id, self.addr(), epoch, bump)
+    pub(crate) fn with_generation(&self, epoch: Epoch, rejoins: u16) -> Self {
+        Self::new(self.id, self.addr(), epoch, rejoins)
     }
 
     /// Returns the identity under which this node rejoins after being declared failed, or `None` if the rejoin count is
     /// exhausted.
     pub(crate) fn next_generation(&self) -> Option<Self> {
-        self.bump()
+        self.rejoins()
             .checked_add(1)
-            .map(|bump| self.with_generation(self.epoch(), bump))
+            .map(|rejoins| self.with_generation(self.epoch(), rejoins))
     }
 
     /// Returns true if this is a later start or rejoin than `other`, which should be the same node.
@@ -114,7 +114,7 @@ impl std::fmt::Debug for Peer {
             self.id,
             self.addr(),
             self.epoch(),
-            self.bump()
+            self.rejoins()
         )
     }
 }
@@ -244,10 +244,11 @@ mod tests {
         )
             .prop_filter_map(
                 "address that can be sent to",
-                |(id, ip, port, epoch, bump)| {
+                |(id, ip, port, epoch, rejoins)| {
                     let sendable = !ip.is_unspecified() && !ip.is_multicast();
                     let id = NodeId::try_from(id.to_be_bytes()).unwrap();
-                    sendable.then(|| Peer::new(id, SocketAddr::new(ip, port), Epoch(epoch), bump))
+                    sendable
+                        .then(|| Peer::new(id, SocketAddr::new(ip, port), Epoch(epoch), rejoins))
                 },
             )
     }
@@ -269,8 +270,8 @@ mod tests {
         }
 
         #[test]
-        fn exactly_one_of_two_generations_wins_address_conflict(a in any_peer(), epoch in 0..1_u64 << 48, bump: u16) {
-            let b = a.with_generation(Epoch(epoch), bump);
+        fn exactly_one_of_two_generations_wins_address_conflict(a in any_peer(), epoch in 0..1_u64 << 48, rejoins: u16) {
+            let b = a.with_generation(Epoch(epoch), rejoins);
 
             // The later generation wins a conflict. Of two that differ, exactly one must be the later.
             prop_assert_eq!(a != b, a.is_later_than(&b) ^ b.is_later_than(&a));

@@ -89,7 +89,7 @@ impl GenerationProof {
     pub fn verify(cluster: &ClusterName, claimed: UnverifiedProof) -> Result<Self, MetadataError> {
         let signer = claimed
             .seal
-            .signer(Domain::Life, cluster, &claimed.signed_bytes());
+            .signer(Domain::Generation, cluster, &claimed.signed_bytes());
         if signer == Ok(claimed.owner) {
             Ok(Self(claimed))
         } else {
@@ -190,7 +190,7 @@ impl Record {
             digest: Sha256::digest(&bytes).into(),
             seal: SignatureWithKey::from_bytes(&[0; SignatureWithKey::LEN]),
         };
-        let seal = key.sign(Domain::Life, cluster, &unsigned.signed_bytes());
+        let seal = key.sign(Domain::Generation, cluster, &unsigned.signed_bytes());
 
         Ok(Arc::new(Self {
             generation: GenerationProof(UnverifiedProof { seal, ..unsigned }),
@@ -201,7 +201,7 @@ impl Record {
     }
 
     /// Returns the signed statement with which the node that owns this metadata proves its start timestamp and address.
-    pub fn life(&self) -> &GenerationProof {
+    pub fn generation(&self) -> &GenerationProof {
         &self.generation
     }
 

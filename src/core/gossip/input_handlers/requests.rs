@@ -231,7 +231,7 @@ impl Gossip {
 
         self.parts
             .events
-            .push_back(Event::Founding(sender, message));
+            .push_back(Event::BootstrapMessage(sender, message));
         Ok(Reply::Ack)
     }
 

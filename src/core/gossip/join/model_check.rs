@@ -47,7 +47,7 @@ fn agent(number: u8, cluster: &str, secret: Option<u8>, now: Instant) -> Gossip 
         expect: None,
         endpoints: [].into(),
         tags: [].into(),
-        founding: BootstrapSummary::default(),
+        bootstrap: BootstrapSummary::default(),
     };
     let settings = Settings {
         cluster: cluster.parse().unwrap(),

@@ -277,12 +277,17 @@ mod tests {
         const CHECKSUM_LEN: usize = 4;
         let destination = peer(2);
         let next_generation =
-            destination.with_generation(destination.epoch(), destination.bump() + 1);
+            destination.with_generation(destination.epoch(), destination.rejoins() + 1);
 
         // The sender's address precedes the destination in the header, so both address lengths are tried.
         let v6 = peer(1);
         assert!(v6.addr().is_ipv6());
-        let v4 = Peer::new(v6.id, ([10, 0, 0, 1], 7946).into(), v6.epoch(), v6.bump());
+        let v4 = Peer::new(
+            v6.id,
+            ([10, 0, 0, 1], 7946).into(),
+            v6.epoch(),
+            v6.rejoins(),
+        );
 
         for src in [v6, v4] {
             let header = SwimHeader {

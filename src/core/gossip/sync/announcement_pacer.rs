@@ -28,11 +28,11 @@ impl AnnouncementPacer {
     ) -> Option<Instant> {
         // A change is minor if it leaves the endpoints and the bootstrap summary alone, apart from the latter's digest.
         let summary_with_old_digest = BootstrapSummary {
-            knowledge: before.founding.knowledge,
-            ..after.founding
+            replicated_state: before.bootstrap.replicated_state,
+            ..after.bootstrap
         };
         let is_minor =
-            summary_with_old_digest == before.founding && after.endpoints == before.endpoints;
+            summary_with_old_digest == before.bootstrap && after.endpoints == before.endpoints;
 
         let due = self.announced_at.map(|at| at + INTERVAL);
         self.is_waiting = is_minor && due.is_some_and(|due| now < due);
@@ -61,24 +61,24 @@ mod tests {
     use super::*;
     use crate::gossip::fixture::{peer, start};
 
-    /// A change to this node's metadata is minor if it affects only tags or the `knowledge` digest. `delay` returns the
+    /// A change to this node's metadata is minor if it affects only tags or the `replicated_state` digest. `delay` returns the
     /// time until which its announcement waits.
     #[test]
     fn only_minor_changes_in_quick_succession_wait() {
         const AT_ONCE: Option<Instant> = None;
         let now = start();
         let before = Metadata::placeholder(peer(1).id);
-        let with = |founding| Metadata {
-            founding,
+        let with = |bootstrap| Metadata {
+            bootstrap,
             ..before.clone()
         };
         let minor = with(BootstrapSummary {
-            knowledge: Some(1),
-            ..before.founding
+            replicated_state: Some(1),
+            ..before.bootstrap
         });
         let major = with(BootstrapSummary {
             server_up: Some(false),
-            ..before.founding
+            ..before.bootstrap
         });
         let mut pacer = AnnouncementPacer::default();
 

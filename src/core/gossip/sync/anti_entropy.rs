@@ -139,8 +139,7 @@ impl AntiEntropy {
         &mut self.pacer
     }
 
-    /// Answers a peer's digest: either confirms that the states match or returns the hashes in the differing buckets. A
-    /// lasting difference in the departed members mostly counts as a match.
+    /// Answers a peer's digest: either confirms that the states match or returns the hashes in the differing buckets.
     pub(crate) fn answer_digest(
         &self,
         theirs: EntryHash,

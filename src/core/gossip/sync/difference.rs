@@ -192,9 +192,9 @@ fn find_variant(
     variants
         .into_iter()
         .find_map(|(variant, rejoins, versions, is_active)| {
-            let bump = peer.bump().checked_add_signed(rejoins)?;
+            let rejoins = peer.rejoins().checked_add_signed(rejoins)?;
             let version = stamp.version.checked_add_signed(versions)?;
-            let their_peer = peer.with_generation(peer.epoch(), bump);
+            let their_peer = peer.with_generation(peer.epoch(), rejoins);
 
             let hash = entry_hash(&their_peer, is_active, Some(Stamp { version, ..stamp }));
             theirs.contains(&hash).then_some((variant, hash))

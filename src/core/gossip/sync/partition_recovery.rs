@@ -443,7 +443,7 @@ mod tests {
 
     /// Returns how often a node has started a new generation.
     fn times_rejoined(node: &Gossip) -> u16 {
-        node.me().bump()
+        node.me().rejoins()
     }
 
     /// Just as a partition ended, each node declared the other failed, but neither declared the third failed.
@@ -584,8 +584,8 @@ mod tests {
         let [Action::Renew { me, other_side }] = &out[..] else {
             panic!("{out:?}")
         };
-        let generation = me.bump();
-        assert_eq!(generation, view.context().me().bump() + 1);
+        let generation = me.rejoins();
+        assert_eq!(generation, view.context().me().rejoins() + 1);
         assert!(other_side.is_empty(), "no members are adopted");
 
         // Once renewed, it does not renew again, and is in the settling period in which failure reports may be

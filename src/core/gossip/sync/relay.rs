@@ -269,10 +269,10 @@ fn will_relay(peer: &Peer, owners: &[NodeId], context: &GossipContext<'_>) -> bo
 pub(crate) fn is_learning_cluster(id: &NodeId, context: &GossipContext<'_>) -> bool {
     let metadata = |id: &NodeId| context.members.record(id).map(|record| record.metadata());
     let knows_cluster =
-        metadata(&context.me().id).is_some_and(|own| own.founding.cluster_id.is_some());
+        metadata(&context.me().id).is_some_and(|own| own.bootstrap.cluster_id.is_some());
 
     knows_cluster
         && metadata(id).is_some_and(|theirs| {
-            theirs.role == Role::Server && theirs.founding.cluster_id.is_none()
+            theirs.role == Role::Server && theirs.bootstrap.cluster_id.is_none()
         })
 }

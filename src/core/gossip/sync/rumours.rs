@@ -106,12 +106,12 @@ impl Rumour {
         let mut out = vec![self.kind()];
         match self {
             Self::Metadata(owner, record) => {
-                // `life` is the owner's signed statement of its start time, address and metadata digest.
-                put_proof(owner, &record.life().claimed(), &mut out);
+                // `generation` is the owner's signed statement of its start time, address and metadata digest.
+                put_proof(owner, &record.generation().claimed(), &mut out);
                 if self.kind() == METADATA {
                     out.put_slice(record.bytes());
                 } else {
-                    out.put_slice(&record.life().claimed().digest);
+                    out.put_slice(&record.generation().claimed().digest);
                 }
             }
             Self::Announced(owner, generation) => {
@@ -170,7 +170,7 @@ impl Rumour {
 /// Encodes a node's signed statement of its start time and address, without its metadata digest.
 fn put_proof(owner: &Peer, claimed: &UnverifiedProof, out: &mut Vec<u8>) {
     put_peer(
-        &owner.with_generation(claimed.stamp.epoch, owner.bump()),
+        &owner.with_generation(claimed.stamp.epoch, owner.rejoins()),
         out,
     );
     out.put_u32(claimed.stamp.version);
@@ -373,7 +373,7 @@ impl RumourKey {
             about: (peer.id, subject),
             stamp: Stamp {
                 epoch: peer.epoch(),
-                version: peer.bump().into(),
+                version: peer.rejoins().into(),
             },
         }
     }
@@ -382,10 +382,10 @@ impl RumourKey {
     fn of_accusation(accusation: &Accusation) -> Self {
         // The version orders accusations by rejoin count, then by incarnation, then by the strength of the evidence.
         let accused = &accusation.accused;
-        let bump = u32::from(accused.bump());
+        let rejoins = u32::from(accused.rejoins());
         let incarnation = u32::from(accusation.incarnation);
         let is_refused = u32::from(accusation.evidence == Evidence::Refused);
-        let version = (bump << 17) | (incarnation << 1) | is_refused;
+        let version = (rejoins << 17) | (incarnation << 1) | is_refused;
 
         Self {
             about: (accused.id, RumourSubject::Accused(accusation.from)),

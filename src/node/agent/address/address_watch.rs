@@ -208,8 +208,8 @@ fn may_be_configured(snapshot: &Snapshot) -> bool {
         .as_ref()
         .is_some_and(|cluster| cluster.has_say(me.id));
     let has_server =
-        me.founding.attestation == Attestation::HoldsData || bootstrap.admits.is_some();
-    me.founding.has_voted || is_voter || has_server || bootstrap.fault.is_some()
+        me.bootstrap.attestation == Attestation::HoldsData || bootstrap.admits.is_some();
+    me.bootstrap.has_voted || is_voter || has_server || bootstrap.fault.is_some()
 }
 
 /// Opens a netlink socket that receives notifications of interface and address changes.

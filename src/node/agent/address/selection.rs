@@ -168,5 +168,5 @@ pub(crate) fn may_change_address(config: &Config, node: &NodeRecord) -> bool {
 
 /// Returns true if a cluster's configuration may name this node, and so its address.
 fn is_configured(node: &NodeRecord) -> bool {
-    node.founding.afresh(new_key()).is_none()
+    node.bootstrap.afresh(new_key()).is_none()
 }

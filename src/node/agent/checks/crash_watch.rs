@@ -35,7 +35,7 @@ impl CrashWatch {
 
     /// Marks the server as down if its last open port has closed. The first call starts the periodic checks.
     pub(crate) fn check(&mut self, machine: &mut Machine, now: Instant) {
-        let server = machine.founding().server.as_ref();
+        let server = machine.bootstrap_status().server.as_ref();
         let is_up = server.is_some_and(|server| server.up == Some(true));
         // If the kernel cannot be asked, the last result stays.
         let is_open =

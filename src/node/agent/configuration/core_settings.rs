@@ -59,7 +59,7 @@ pub(crate) fn metadata(config: &Config, advertised: SocketAddr) -> Metadata {
         expect: expected_servers,
         endpoints: endpoints.collect(),
         tags,
-        founding: BootstrapSummary::default(),
+        bootstrap: BootstrapSummary::default(),
     }
 }
 
@@ -97,7 +97,7 @@ pub(crate) fn bootstrap_config(
         admission: config.admission,
         entry: join_method,
         seed_gate: config.seed_gate,
-        words: directive_scope,
+        directive_scope,
         timing: ballot_timing(config.profile),
     }
 }

@@ -158,7 +158,7 @@ impl EventLoop {
             }
             Command::Configure(command) => self.handle_configure_command(command, now),
             // These are requests that involve other agents, such as surveys and an operator's membership changes.
-            Command::Council(command) => {
+            Command::MembershipRpc(command) => {
                 self.rpc_router
                     .handle_command(command, &mut self.machine, &mut self.replies, now);
             }
@@ -247,10 +247,10 @@ impl EventLoop {
         let key = (self.new_key)();
 
         match self.machine.bootstrap().reset(key, data_loss, by) {
-            Ok(founding) => {
+            Ok(record) => {
                 let record = NodeRecord {
                     epoch: self.about.epoch,
-                    founding,
+                    bootstrap: record,
                 };
                 self.persister.queue_reset(record, Some(reply));
             }
@@ -304,7 +304,7 @@ impl EventLoop {
 
         // The server's applied log index is reported in the planners' surveys, but only if it has answered this poll.
         let applied = if status.answers { status.applied } else { None };
-        self.machine.council().note_applied(applied);
+        self.machine.membership_rpc().note_applied(applied);
 
         self.publisher.update_server(status, now);
     }
@@ -394,7 +394,7 @@ impl EventLoop {
                 self.publisher.refresh(now);
             }
             // The state machine handles these two itself.
-            Event::SaveEpoch(_) | Event::Founding(..) => {}
+            Event::SaveEpoch(_) | Event::BootstrapMessage(..) => {}
         }
     }
 
@@ -402,14 +402,14 @@ impl EventLoop {
     /// That happens if the state directory was copied or restored. Does nothing if the bootstrap state depends on the
     /// current id.
     fn renew_key(&mut self) {
-        if let Some(founding) = self.machine.bootstrap().afresh((self.new_key)()) {
+        if let Some(record) = self.machine.bootstrap().afresh((self.new_key)()) {
             tracing::warn!(
-                node = %founding.node_id(),
+                node = %record.node_id(),
                 "another agent has this node's key; continuing under a new node id"
             );
             let record = NodeRecord {
                 epoch: self.about.epoch,
-                founding,
+                bootstrap: record,
             };
             self.persister.queue_reset(record, None);
         }

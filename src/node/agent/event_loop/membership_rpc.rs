@@ -56,7 +56,7 @@ impl MembershipRpcRouter {
                 reply,
             } => {
                 let recipients = survey_recipients(machine, &about, asks_subjects);
-                let number = machine.council().survey(recipients, &about, now);
+                let number = machine.membership_rpc().survey(recipients, &about, now);
 
                 self.surveys.retain(|_, reply| !reply.is_closed());
                 self.surveys.insert(number, reply);
@@ -64,7 +64,7 @@ impl MembershipRpcRouter {
             // Each of these agents receives its server's admission status: added, or the reason to wait.
             MembershipRpcCommand::Tell(statuses) => {
                 for (to, status) in statuses {
-                    machine.council().tell(to, status);
+                    machine.membership_rpc().tell(to, status);
                 }
             }
             // An operator asks to add, remove or replace a member. A ticket from an earlier dry run confirms its plan.
@@ -88,7 +88,9 @@ impl MembershipRpcRouter {
                     };
                     self.send_to_reconciler(queued, machine, now);
                 } else {
-                    let number = machine.council().wish(leader, operation, node, ticket);
+                    let number = machine
+                        .membership_rpc()
+                        .wish(leader, operation, node, ticket);
                     self.forwarded_requests
                         .retain(|_, reply| !reply.is_closed());
                     self.forwarded_requests.insert(number, reply);
@@ -105,7 +107,9 @@ impl MembershipRpcRouter {
                 wish: request,
                 granted,
             } => {
-                machine.council().answer_wish(to, &request, granted, now);
+                machine
+                    .membership_rpc()
+                    .answer_wish(to, &request, granted, now);
             }
         }
     }
@@ -117,9 +121,14 @@ impl MembershipRpcRouter {
         machine: &mut Machine,
         now: Instant,
     ) {
-        machine.council().replica().update(message.update, now);
+        machine
+            .membership_rpc()
+            .replica()
+            .update(message.update, now);
 
-        let number = machine.council().survey(message.asked, &message.about, now);
+        let number = machine
+            .membership_rpc()
+            .survey(message.asked, &message.about, now);
         self.surveys.insert(number, message.reply);
     }
 
@@ -186,7 +195,9 @@ impl MembershipRpcRouter {
                 reply.send(ChangeResponse::here(refusal)).ok();
             }
             ChangeRequester::Remote(to, request) => {
-                machine.council().answer_wish(to, &request, refusal, now);
+                machine
+                    .membership_rpc()
+                    .answer_wish(to, &request, refusal, now);
             }
         }
     }

@@ -4,12 +4,12 @@ use crate::snapshot::Snapshot;
 
 /// Logs the commands that are new since `before`.
 pub(crate) fn log_new(before: &Snapshot, after: &Snapshot) {
-    if before.founding.words == after.founding.words {
+    if before.founding.directives == after.founding.directives {
         return;
     }
 
-    for directive in &after.founding.words {
-        if before.founding.words.contains(directive) {
+    for directive in &after.founding.directives {
+        if before.founding.directives.contains(directive) {
             continue;
         }
 

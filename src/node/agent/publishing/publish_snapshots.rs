@@ -191,7 +191,8 @@ impl Publisher {
         now: Instant,
     ) -> bool {
         let concerns_cluster = self.has_cluster_news(machine)
-            && (machine.founding().cluster.is_some() || self.latest.founding.cluster.is_some());
+            && (machine.bootstrap_status().cluster.is_some()
+                || self.latest.founding.cluster.is_some());
         let may_publish = is_awaited || concerns_cluster || now >= self.schedule.paused_until();
         now >= self.refresh_at || (may_publish && self.has_change(machine, sources, now))
     }
@@ -225,7 +226,7 @@ impl Publisher {
         self.refresh_at = now + REFRESH_INTERVAL;
 
         // The operator's rules, and the view, tell the time by the snapshots.
-        let has_server = self.server.is_some() || machine.founding().server.is_some();
+        let has_server = self.server.is_some() || machine.bootstrap_status().server.is_some();
         let tracker = &sources.view.tracker;
         let is_view_busy = !tracker.current().is_complete()
             || tracker.is_probing()
@@ -259,7 +260,7 @@ impl Publisher {
     }
 
     fn has_cluster_news(&self, machine: &Machine) -> bool {
-        self.latest.founding.index != machine.founding().index
+        self.latest.founding.index != machine.bootstrap_status().index
             || self.latest.quorum.index != machine.quorum().index
     }
 
@@ -445,7 +446,7 @@ fn snapshot(
         about: about.clone(),
         membership: Arc::new(machine.membership().clone()),
         quorum: Arc::new(machine.quorum().clone()),
-        founding: Arc::new(machine.founding().clone()),
+        founding: Arc::new(machine.bootstrap_status().clone()),
         discovery: discovery.clone(),
         server,
         counters: machine.counters(),

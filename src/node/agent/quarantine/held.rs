@@ -53,7 +53,7 @@ impl Quarantine {
 
     /// Returns the name under which the copies of one cluster gossip.
     pub(crate) fn cluster_name(&self, config: &Config) -> ClusterName {
-        let original_id = match &self.search.node.founding.notes {
+        let original_id = match &self.search.node.bootstrap.notes {
             Some(history) => history.cluster_id.to_string(),
             None => String::new(),
         };
@@ -356,7 +356,7 @@ impl Quarantine {
         // has not answered but is a known address of the original cluster. Under another cluster name such a seed is
         // harmless, because agents with different names never merge.
         let has_same_name =
-            self.search.node.founding.cluster_name.as_ref() == Some(&config.cluster);
+            self.search.node.bootstrap.cluster_name.as_ref() == Some(&config.cluster);
         if has_same_name && let Some(seed) = self.search.shared_seed(&seeds) {
             return Err(format!(
                 "the seed {seed} belongs to an existing cluster: \

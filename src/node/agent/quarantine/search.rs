@@ -104,7 +104,7 @@ impl Search {
 
     /// Returns what the last search, which gave `evidence`, means for starting as a new node.
     pub(super) fn renewal(&self, evidence: Evidence, config: &Config) -> Renewal {
-        let stored = &self.node.founding;
+        let stored = &self.node.bootstrap;
         let has_same_name = stored.cluster_name.as_ref() == Some(&config.cluster);
         // A new node has no cached peers, so it needs seeds.
         let is_at_seeds =
@@ -127,7 +127,7 @@ impl Search {
     /// Returns true if a server's data may have come along with the stored state. A server that only polls leaves one
     /// trace: it was told to bootstrap.
     pub(super) fn may_have_data(&self, config: &Config) -> bool {
-        let stored = &self.node.founding;
+        let stored = &self.node.bootstrap;
         let was_told = stored
             .notes
             .as_ref()
@@ -138,9 +138,9 @@ impl Search {
 
     /// Returns true if this agent has a driver, or any server of the recorded cluster has reported a start or data.
     pub(super) fn has_known_server(&self, config: &Config) -> bool {
-        let stored = &self.node.founding;
+        let stored = &self.node.bootstrap;
         let has_begun = stored.notes.as_ref().is_some_and(|history| history.begun);
-        let mut reports = stored.knowledge.reports.values();
+        let mut reports = stored.replicated_state.reports.values();
         let has_reported = reports.any(|report| report.holds.is_some() || report.group.is_some());
 
         config.server.is_some() || has_begun || has_reported
@@ -227,7 +227,7 @@ impl Search {
 
     /// Determines what runs at the recorded address. An agent with this node's id counts wherever it has answered.
     fn occupant(&self, agent_listens: bool, server_listens: bool) -> Occupant {
-        let own_id = self.node.founding.node_id();
+        let own_id = self.node.bootstrap.node_id();
         let has_original_answered = self.member_lists().any(|(_, list)| list.agent.id == own_id);
         if has_original_answered {
             return Occupant::Original;
@@ -312,21 +312,21 @@ impl Search {
     /// Returns the voters that the sender of `list` announces, if they are those of the recorded cluster.
     fn voters(&self, list: &RemoteMembers) -> Option<Vec<NodeId>> {
         let (cluster_id, voters) = announced_voters(list.succession.as_ref()?)?;
-        let known = &self.node.founding.knowledge.foundings;
+        let known = &self.node.bootstrap.replicated_state.initial_configs;
         known.contains_key(&cluster_id).then_some(voters)
     }
 
     /// Returns true if `peer` is the stored node, or one whose report that node has stored.
     fn is_known(&self, peer: &Peer) -> bool {
-        let stored = &self.node.founding;
-        peer.id == stored.node_id() || stored.knowledge.reports.contains_key(&peer.id)
+        let stored = &self.node.bootstrap;
+        peer.id == stored.node_id() || stored.replicated_state.reports.contains_key(&peer.id)
     }
 
     /// Returns the peers' entries for this node at another address, each with whether it is listed as alive.
     fn entries_elsewhere(&self) -> impl Iterator<Item = &(Peer, bool)> {
         let entries = self.member_lists().flat_map(|(_, list)| &list.members);
         entries.filter(|(peer, _)| {
-            peer.id == self.node.founding.node_id() && peer.addr() != self.here.addr
+            peer.id == self.node.bootstrap.node_id() && peer.addr() != self.here.addr
         })
     }
 }

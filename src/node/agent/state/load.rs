@@ -36,7 +36,7 @@ impl StartupState {
     fn temporary(fault: Reason, cached: Vec<SocketAddr>, unix_ms: u64) -> Self {
         let node = NodeRecord {
             epoch: Epoch::next(None, unix_ms),
-            founding: BootstrapRecord::blank(new_key()),
+            bootstrap: BootstrapRecord::empty(new_key()),
         };
         Self {
             node,
@@ -91,20 +91,23 @@ pub(crate) fn load_startup_state(
 
     let previous_epoch = stored.as_ref().map(|node| node.epoch);
     let epoch = Epoch::next(previous_epoch, unix_ms);
-    let founding = match stored {
+    let initial_config = match stored {
         // A copy keeps its key and id if a cluster may depend on them. Such a copy is not held in quarantine if it runs
         // in the place that its state records, as after a restore on the same host.
-        Some(node) if is_copy => renew_copied_identity(node.founding, state, config)?,
-        Some(node) => node.founding,
-        None => BootstrapRecord::blank(new_key()),
+        Some(node) if is_copy => renew_copied_identity(node.bootstrap, state, config)?,
+        Some(node) => node.bootstrap,
+        None => BootstrapRecord::empty(new_key()),
     };
-    let node = NodeRecord { epoch, founding };
+    let node = NodeRecord {
+        epoch,
+        bootstrap: initial_config,
+    };
 
     // A failed write stops the start, unless this node has already started a server. Such a node starts anyway, and the
     // event loop repeats the write.
     let on_disk = match state.keep_node(&node) {
         Ok(()) => StateOnDisk::Saved,
-        Err(_) if node.founding.has_started_server() => StateOnDisk::Unsaved,
+        Err(_) if node.bootstrap.has_started_server() => StateOnDisk::Unsaved,
         Err(error) => return Err(error),
     };
     // These two records let a later start detect a copy: the directory's fingerprint, and the place in which the node

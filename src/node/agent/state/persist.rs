@@ -259,7 +259,7 @@ impl StatePersister {
         self.is_reset = result.is_ok();
 
         let answer = match result {
-            Ok(()) => Ok(record.founding.node_id()),
+            Ok(()) => Ok(record.bootstrap.node_id()),
             Err(why) => Err(HandleError::Unwritten(Unwritten(format!(
                 "the node was not reset: {why}"
             )))),

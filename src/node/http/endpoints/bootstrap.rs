@@ -88,7 +88,7 @@ fn check_replaceable(snapshot: &Snapshot, report: &EstablishedReport) -> Result<
     for member in snapshot.membership.active() {
         let is_other_voter = member.id != snapshot.about.id && known.has_voter(member.id);
         // The voter's server is up, and its agent does not belong to the cluster that is being adopted.
-        if is_other_voter && member.founding.runs_server_outside(report.cluster_id) {
+        if is_other_voter && member.bootstrap.runs_server_outside(report.cluster_id) {
             return Err(Problem::conflict(&format!(
                 "the server of {} still runs in cluster {}: stop it before adopting cluster {}",
                 member.name, known.id, report.cluster_id
@@ -192,7 +192,7 @@ pub(crate) async fn override_founders(
 /// Returns the override that would create the cluster `cluster_id`.
 fn find_proposal(snapshot: &Snapshot, cluster_id: ClusterId) -> Option<&OverrideProposal> {
     let mut proposals = snapshot.founding.offers.iter();
-    proposals.find(|proposal| proposal.founding.id() == cluster_id)
+    proposals.find(|proposal| proposal.initial_config.id() == cluster_id)
 }
 
 pub(super) fn data_loss_consent(i_will_lose_data: bool) -> DataLoss {
@@ -343,8 +343,8 @@ pub(crate) fn to_api_bootstrap(
                 .iter()
                 .map(directives_to_json::to_api_override)
                 .collect(),
-            vouched: directives_to_json::gone_agent_directives(&bootstrap.words),
-            resolved: directives_to_json::resolve_directives(&bootstrap.words),
+            vouched: directives_to_json::gone_agent_directives(&bootstrap.directives),
+            resolved: directives_to_json::resolve_directives(&bootstrap.directives),
         },
         reasons: reasons(bootstrap, snapshot),
         // `complete_decision` fills in these two when a server with `--server api` reports its data.

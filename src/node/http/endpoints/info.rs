@@ -137,7 +137,7 @@ pub(crate) async fn info(
             wait_s: api::seconds(MAX_LONG_POLL_WAIT),
         },
         encryption: encryption(&snapshot),
-        founding: bootstrap::summary(&snapshot.founding),
+        bootstrap: bootstrap::summary(&snapshot.founding),
         counters: snapshot.counters,
     };
 

@@ -210,7 +210,7 @@ fn to_api_member(
         tags: member.tags.clone(),
         endpoints: member.endpoints.clone(),
         epoch: member.epoch,
-        server: member.founding.server_up.map(ServerState::of),
+        server: member.bootstrap.server_up.map(ServerState::of),
         since: api::Time::at(&snapshot.about, member.since),
         last_heard_s,
         degraded: member.degraded,

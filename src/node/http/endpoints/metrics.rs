@@ -528,7 +528,7 @@ fn write_server_metrics(
     let help = "Whether the local server sends heartbeats or responds; absent if unknown.";
     let mut is_up = snapshot
         .myself()
-        .and_then(|member| member.founding.server_up);
+        .and_then(|member| member.bootstrap.server_up);
     // The gossiped value needs repeated heartbeats, but one is enough for display.
     if is_up.is_none() && has_heartbeat {
         is_up = Some(true);

@@ -25,7 +25,7 @@ pub(crate) fn own_claim(
 ) -> Option<ServerClaim> {
     let repair = state.repair.get();
     let me = machine.me().id;
-    let cluster = machine.founding().cluster.as_ref()?;
+    let cluster = machine.bootstrap_status().cluster.as_ref()?;
     if !cluster.established || !cluster.has_voter(me) {
         return None;
     }
@@ -54,7 +54,7 @@ pub(crate) fn own_claim(
         }
         LocalServerState::Down | LocalServerState::WrongCluster => {
             // If `server_up` is gossiped, the others judge the server by that, so a claim is needed only without it.
-            let server_up = machine.gossip().own_metadata().founding.server_up;
+            let server_up = machine.gossip().own_metadata().bootstrap.server_up;
             server_up.is_none().then_some(ServerClaim::Unusable)
         }
         _ => Some(ServerClaim::Unchecked),

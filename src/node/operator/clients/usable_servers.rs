@@ -239,10 +239,10 @@ impl UsableServers {
             return Some(Evidence::Unusable);
         }
 
-        // The attestation is the server's own statement on its data. A `Blank` server has none, so it is no use even if
+        // The attestation is the server's own statement on its data. A `Empty` server has none, so it is no use even if
         // gossip says that it is up. Without `server_up`, it is left to the last arm, and may count as usable.
-        let is_usable = match (agent.founding.server_up, agent.founding.attestation) {
-            (Some(is_up), attestation) => is_up && attestation != Attestation::Blank,
+        let is_usable = match (agent.bootstrap.server_up, agent.bootstrap.attestation) {
+            (Some(is_up), attestation) => is_up && attestation != Attestation::Empty,
             (None, Attestation::HoldsData) => true,
             // Gossip does not say whether the server is up, as after a restart of its agent. It counts as usable,
             // unless it was unusable before and its agent has made no claim since.

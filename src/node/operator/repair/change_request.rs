@@ -142,7 +142,7 @@ fn running_voters(snapshot: &Snapshot) -> Vec<NodeId> {
     snapshot
         .membership
         .active()
-        .filter(|agent| agent.founding.server_up == Some(true) && cluster.has_voter(agent.id))
+        .filter(|agent| agent.bootstrap.server_up == Some(true) && cluster.has_voter(agent.id))
         .map(|agent| agent.id)
         .collect()
 }

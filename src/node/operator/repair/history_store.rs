@@ -17,7 +17,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 pub(crate) fn restore(machine: &mut Machine, state_dir: &Path, now: Instant) {
     let history = membership_history::load(state_dir);
     let cluster_id = machine
-        .founding()
+        .bootstrap_status()
         .cluster
         .as_ref()
         .map(|cluster| cluster.id);
@@ -29,7 +29,7 @@ pub(crate) fn restore(machine: &mut Machine, state_dir: &Path, now: Instant) {
         history,
         ..Update::default()
     };
-    machine.council().replica().update(update, now);
+    machine.membership_rpc().replica().update(update, now);
 }
 
 /// Saves the history whenever it changes, once it has an intended cluster size. Returns when the agent stops.

@@ -116,7 +116,11 @@ impl Repair {
         // Ejected members are those that `eject` has made independent of their agents. The set follows gossip, and
         // loses those that an operator has declared gone with `forget`.
         let mut ejected = last.absent.unmanaged.ejected.clone();
-        ejected.observe(machine.me().id, machine.membership(), machine.founding());
+        ejected.observe(
+            machine.me().id,
+            machine.membership(),
+            machine.bootstrap_status(),
+        );
         ejected.drop_forgotten(machine);
 
         let known = &last.absent.unmanaged;

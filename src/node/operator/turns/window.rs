@@ -335,7 +335,7 @@ mod tests {
                 expect: None,
                 endpoints: [].into(),
                 tags: Tags::new(),
-                founding: BootstrapSummary::default(),
+                bootstrap: BootstrapSummary::default(),
             };
             let member = Member {
                 id: id(agent),

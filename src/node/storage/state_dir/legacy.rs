@@ -8,13 +8,13 @@ pub(super) fn is_empty_record(json: &[u8]) -> bool {
     let Ok(record) = serde_json::from_slice::<Value>(json) else {
         return false;
     };
-    let Some(Value::Object(founding)) = record.get("founding") else {
+    let Some(Value::Object(bootstrap)) = record.get("founding") else {
         return false;
     };
 
     // Even a node that has done nothing has these fields.
     let is_identity = |name: &str| ["node_id", "cluster_name"].contains(&name);
-    founding
+    bootstrap
         .iter()
         .all(|(name, value)| is_identity(name) || is_empty_value(value))
 }
@@ -34,13 +34,13 @@ mod tests {
 
     const ID: &str = "0191b3a0-0000-7000-8000-000000000001";
 
-    fn is_record_empty_with_founding(founding: &str) -> bool {
+    fn is_record_empty_with(bootstrap: &str) -> bool {
         is_empty_record(
-            format!(r#"{{"epoch":7,"founding":{{"node_id":"{ID}",{founding}}}}}"#).as_bytes(),
+            format!(r#"{{"epoch":7,"founding":{{"node_id":"{ID}",{bootstrap}}}}}"#).as_bytes(),
         )
     }
 
-    /// Earlier releases kept the bootstrap state in the `founding` object of `node.json`, in one of two formats. Each
+    /// Earlier releases kept the bootstrap state in the `bootstrap` object of `node.json`, in one of two formats. Each
     /// text holds the fields of that object. The record is empty if the node has neither voted nor learnt of a cluster.
     #[test]
     fn legacy_record_is_empty_without_vote_or_cluster() {
@@ -48,8 +48,8 @@ mod tests {
             r#""promised":null,"accepted":null,"cluster":null,"rival":null,"claim":null"#;
         let second_format = r#""cluster_name":"chronik","promised":null,"accepted":null,"notes":null,"shelved":{},
             "knowledge":{"foundings":{},"reports":{},"retired":[],"words":{}}"#;
-        assert!(is_record_empty_with_founding(first_format));
-        assert!(is_record_empty_with_founding(second_format));
+        assert!(is_record_empty_with(first_format));
+        assert!(is_record_empty_with(second_format));
 
         // A vote, a report on a cluster, or a vote kept from another `--cluster` name makes the record non-empty.
         let voted = format!(r#""promised":{{"round":3,"node":"{ID}"}}"#);
@@ -58,8 +58,8 @@ mod tests {
             r#""shelved":{}"#,
             r#""shelved":{"other":{"promised":{"round":1}}}"#,
         );
-        for founding in [&voted, &reported, &voted_under_other_name] {
-            assert!(!is_record_empty_with_founding(founding), "{founding}");
+        for bootstrap in [&voted, &reported, &voted_under_other_name] {
+            assert!(!is_record_empty_with(bootstrap), "{bootstrap}");
         }
     }
 

@@ -45,7 +45,7 @@ impl StateDir {
         let record = convert(record);
         self.keep_node(&record)?;
         tracing::info!(
-            %former_id, id = %record.founding.node_id(), backup = %backup.display(),
+            %former_id, id = %record.bootstrap.node_id(), backup = %backup.display(),
             "migrated the state directory; the node has a new id, and its former id remains valid"
         );
         Ok(())

@@ -275,13 +275,13 @@ impl World {
         let facts = &mut observation.facts;
         facts.placement = self.placement(mutant);
 
-        let blank_host = observation.list.members.len();
-        facts.repair.empty_servers.insert(id(blank_host));
+        let empty_host = observation.list.members.len();
+        facts.repair.empty_servers.insert(id(empty_host));
         if self.old == OldHost::Terminated || mutant == Some(Mutant::SilentIsTerminated) {
             facts.repair.terminated.insert(id(OLD));
         }
 
-        for host in 0..=blank_host {
+        for host in 0..=empty_host {
             if self.cluster.host_without_consent != Some(host) || mutant == Some(Mutant::AllConsent)
             {
                 facts.repair.auto_replace.consenting.insert(id(host));

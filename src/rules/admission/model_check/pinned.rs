@@ -88,7 +88,7 @@ impl World {
             if self.activity[host] == Activity::Off
                 || self.activity[host] == Activity::Restarting && mutant == Mutant::StoppedIsDead
             {
-                agent.life = AgentLiveness::AwayForAll(AbsenceReason::Failed);
+                agent.liveness = AgentLiveness::AwayForAll(AbsenceReason::Failed);
             }
             if self.data[host].is_none() || mutant == Mutant::WaitingIsEmpty {
                 observation.facts.repair.empty_servers.insert(id(host));

@@ -97,7 +97,7 @@ fn agent_for_server(server: usize, condition: ModelServerCondition) -> Option<Ag
     };
     let is_leaving = condition == ModelServerCondition::Leaving;
     Some(Agent {
-        life: liveness,
+        liveness,
         is_leaving,
         ..agent(server, server_state)
     })

@@ -58,7 +58,7 @@ fn clusters() -> impl Iterator<Item = (ClusterObservation, ClusterObservation)> 
                     .members
                     .insert(member(server), member_entry(server, server < voters, seen));
                 if has(server, 1) {
-                    truth.agents.get_mut(&id(server)).unwrap().life =
+                    truth.agents.get_mut(&id(server)).unwrap().liveness =
                         AgentLiveness::AwayForAll(AbsenceReason::Failed);
                 }
             }

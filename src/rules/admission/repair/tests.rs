@@ -58,12 +58,12 @@ fn with_spare() -> ClusterObservation {
 /// Returns `observation` with the server of `c` down and its agent in the given state.
 fn with_c_down(
     mut observation: ClusterObservation,
-    life: AgentLiveness,
+    liveness: AgentLiveness,
     server: AgentServerState,
 ) -> ClusterObservation {
     mark_down(&mut observation, 2, false);
     let agent = observation.agents.get_mut(&id(2)).unwrap();
-    (agent.life, agent.server) = (life, server);
+    (agent.liveness, agent.server) = (liveness, server);
     observation
 }
 
@@ -390,8 +390,8 @@ fn learner_in_a_crash_loop_is_removed_but_not_one_that_recovers() {
 fn voter_without_a_known_agent_is_not_blamed_on_a_partition() {
     let decider = Decider::default();
     let now = fixture::start();
-    let life = AgentLiveness::AwayForSome(AbsenceReason::Failed);
-    let mut observation = with_c_down(with_spare(), life, AgentServerState::Unknown);
+    let liveness = AgentLiveness::AwayForSome(AbsenceReason::Failed);
+    let mut observation = with_c_down(with_spare(), liveness, AgentServerState::Unknown);
     assert_eq!(
         decider.obstacle(&member(2), &observation, now).unwrap(),
         "its agent neither answers the leader's nor is down for all others, as in a partial \

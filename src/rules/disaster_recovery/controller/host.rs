@@ -115,10 +115,11 @@ impl Host {
         view: &View<'_>,
     ) -> LocalHost {
         // The cluster is confirmed if a server has reported it as running, or if an operator has ordered its bootstrap.
-        // A blank host in an unconfirmed cluster is held back if the store records another one.
+        // An empty host in an unconfirmed cluster is held back if the store records another one.
         let is_cluster_confirmed = view.bootstrap.cluster.as_ref().is_some_and(|cluster| {
-            let founding = cluster.founding.as_ref();
-            let is_ordered = founding.is_some_and(|founding| founding.operator().is_some());
+            let initial_config = cluster.initial_config.as_ref();
+            let is_ordered =
+                initial_config.is_some_and(|initial_config| initial_config.operator().is_some());
             cluster.established || is_ordered
         });
 
@@ -283,16 +284,16 @@ impl Host {
             });
         }
 
-        // Without such a report, the host has data if a server has been started here and is not known to be blank.
+        // Without such a report, the host has data if a server has been started here and is not known to be empty.
         let me = view.membership.members.get(&view.me);
-        let is_blank = me.is_some_and(|me| me.founding.attestation == Attestation::Blank);
+        let is_empty = me.is_some_and(|me| me.bootstrap.attestation == Attestation::Empty);
         let server_id = view
             .bootstrap
             .server
             .as_ref()
             .map(|known| &known.report.server_id);
         let has_been_started = server_id.is_some() || self.started_cluster.is_some();
-        if is_blank || !has_been_started {
+        if is_empty || !has_been_started {
             return None;
         }
 

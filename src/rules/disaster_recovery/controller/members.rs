@@ -189,7 +189,7 @@ fn describe_running_cluster(records: &Records, view: &View<'_>) -> Option<Cluste
 /// to replace a cluster gives the time and the host of that recovery.
 fn successor(record: &ClusterRecord, view: &View<'_>) -> Option<ClusterRecord> {
     let cluster_id = view.cluster_id()?;
-    let directives = view.bootstrap.words.iter();
+    let directives = view.bootstrap.directives.iter();
     let last_recovery = directives
         .filter(|directive| directive.replaced_cluster().is_some())
         .max_by_key(|directive| directive.by.at_ms)?;

@@ -493,7 +493,7 @@ impl Records {
             known: self.known.as_ref(),
             number: self.number,
             cluster_id: view.cluster_id(),
-            is_blank: server.is_some_and(|server| !server.report.has_state),
+            is_empty: server.is_some_and(|server| !server.report.has_state),
             tokens: view.tokens(),
         };
 

@@ -88,7 +88,7 @@ pub fn peers(
         let lacks_metadata = member.name.as_str() == member.id.to_string();
         let may_have_server = tag.is_some()
             || !member.endpoints.is_empty()
-            || member.founding.attestation != Attestation::Silent
+            || member.bootstrap.attestation != Attestation::Silent
             || lacks_metadata;
         if !may_have_server {
             continue;
@@ -223,7 +223,7 @@ impl View<'_> {
             let has_store =
                 member.id == self.me || ReservedTag::Recovery.of(&member.tags).is_some();
             let is_fit =
-                member.founding.server_up != Some(false) && !self.odd_voters.contains(&member.id);
+                member.bootstrap.server_up != Some(false) && !self.odd_voters.contains(&member.id);
             if may_be_voter && has_store && is_fit {
                 line.push(member.id);
             }
@@ -242,13 +242,13 @@ impl View<'_> {
     pub(super) fn abandoned(&self) -> BTreeSet<ClusterId> {
         let mut ids = BTreeSet::new();
         if let Some(cluster) = &self.bootstrap.cluster
-            && let Some(founding) = &cluster.founding
-            && let Some(operator) = founding.operator()
+            && let Some(initial_config) = &cluster.initial_config
+            && let Some(operator) = initial_config.operator()
         {
             ids.clone_from(&operator.overrides);
         }
 
-        for directive in &self.bootstrap.words {
+        for directive in &self.bootstrap.directives {
             if let DirectiveAction::Keep { given_up, .. } = &directive.said {
                 ids.extend(given_up);
             }
@@ -260,7 +260,7 @@ impl View<'_> {
     pub(super) fn replaced(&self) -> BTreeSet<ClusterId> {
         let replaced = self
             .bootstrap
-            .words
+            .directives
             .iter()
             .filter_map(DirectiveSummary::replaced_cluster);
         replaced

@@ -171,7 +171,7 @@ impl TestCluster {
 
         let cluster = Cluster {
             id: [1_u8; 16].into(),
-            founding: None,
+            initial_config: None,
             voters: Vec::new(),
             config_index: 0,
             established: true,

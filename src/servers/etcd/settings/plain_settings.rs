@@ -19,6 +19,7 @@ use crate::{
     pki::host,
 };
 
+/// The settings with which etcd is started without the agent.
 pub struct PlainSettings {
     /// Flags become variables too, because etcd refuses a setting that is given as both.
     variables: BTreeMap<String, String>,
@@ -221,6 +222,7 @@ impl PlainSettings {
         })
     }
 
+    /// Returns the data directory, or an error if the settings name none.
     pub fn data_dir(&self) -> Result<PathBuf, String> {
         self.path("data-dir")?
             .ok_or_else(|| "etcd has no data directory: add --data-dir to its unit".to_owned())

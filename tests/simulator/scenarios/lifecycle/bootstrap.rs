@@ -412,7 +412,7 @@ fn ballots_in_40_runs(round_trip_ms: f64, gossip: Timing, timing: BallotTiming) 
         let decided = world.run_until(30 * SECOND, |world| all_decided(world, &nodes, "bootstrap"));
         assert!(decided.is_some(), "seed {seed}\n{}", world.describe());
         assert_no_split_brain_or_reversed_decision(&world);
-        world.record(0).founding.promised.unwrap().round
+        world.record(0).bootstrap.promised.unwrap().round
     };
     (0..40).map(ballots).sum()
 }

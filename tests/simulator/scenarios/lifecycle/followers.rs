@@ -40,11 +40,11 @@ fn join(world: &mut Simulation, expect: u16, seed: HostIndex) -> HostIndex {
 }
 
 fn announced(world: &Simulation, host: HostIndex) -> BootstrapSummary {
-    world.gossip(host).own_metadata().founding
+    world.gossip(host).own_metadata().bootstrap
 }
 
 fn has_state_of(world: &Simulation, host: HostIndex, other: HostIndex) -> bool {
-    world.record(host).founding.knowledge == world.record(other).founding.knowledge
+    world.record(host).bootstrap.replicated_state == world.record(other).bootstrap.replicated_state
 }
 
 /// Changes the replicated state at the first voter.
@@ -80,7 +80,7 @@ fn joining_host_pulls_the_state_once_and_restarts_with_its_final_record() {
         assert!(accepted <= 2, "{accepted} connections");
         let summary = announced(&world, host);
         assert_eq!(summary.cluster_id, announced(&world, VOTERS[0]).cluster_id);
-        assert_eq!(summary.knowledge, None);
+        assert_eq!(summary.replicated_state, None);
 
         world.crash(host);
         world.start(host);

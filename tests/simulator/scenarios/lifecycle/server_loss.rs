@@ -139,7 +139,7 @@ fn founder_dies_between_vote_and_bootstrap() {
         world.start_all(&nodes);
 
         let voted =
-            |world: &Simulation, node: HostIndex| world.record(node).founding.accepted.is_some();
+            |world: &Simulation, node: HostIndex| world.record(node).bootstrap.accepted.is_some();
         let begun = world.run_until(5 * SECOND, |world| {
             nodes.iter().any(|node| voted(world, *node))
         });
@@ -153,11 +153,11 @@ fn founder_dies_between_vote_and_bootstrap() {
             .unwrap();
         let initial_config = &world
             .record(voter)
-            .founding
+            .bootstrap
             .accepted
             .as_ref()
             .unwrap()
-            .founding;
+            .initial_config;
         let founders: BTreeSet<NodeId> = initial_config.ids().collect();
         let founders: Vec<HostIndex> = nodes
             .iter()
@@ -203,7 +203,7 @@ fn replacement_completes_bootstrap_after_founder_dies() {
         let voted = |world: &Simulation| {
             nodes
                 .iter()
-                .any(|node| world.record(*node).founding.accepted.is_some())
+                .any(|node| world.record(*node).bootstrap.accepted.is_some())
         };
         assert!(world.run_until(5 * SECOND, voted).is_some(), "seed {seed}");
 

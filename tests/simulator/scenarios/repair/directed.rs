@@ -17,7 +17,7 @@ use crate::world::deployment::{
 };
 
 pub(super) const SECOND: Duration = Duration::from_secs(1);
-/// As the duration of a termination or a loss, this launches a blank host in place of the old one a second later.
+/// As the duration of a termination or a loss, this launches an empty host in place of the old one a second later.
 pub(super) const RELAUNCH_IN_A_SECOND: Duration = SECOND;
 pub(super) const FOREVER: Duration = Duration::from_secs(86_400);
 

@@ -56,7 +56,7 @@ impl Pair {
         );
         let mut pair = Self {
             production,
-            other: Deployment::blank(2 * seed + 1, &auto_recovering(3, 0), site),
+            other: Deployment::empty(2 * seed + 1, &auto_recovering(3, 0), site),
             hosts_that_see_other: Vec::new(),
         };
         (0..3).for_each(|_| pair.other.add_host());

@@ -35,7 +35,7 @@ fn backup_is_restored_each_time_that_all_hosts_are_terminated() {
     let replacements = [NEWCOMER, NEWCOMER + 1, NEWCOMER + 2];
     check(&auto_recovering(3, 0), |run| {
         for hosts in [FOUNDERS, replacements] {
-            // A second later, a blank host is launched in place of each.
+            // A second later, an empty host is launched in place of each.
             run.inject_all(FaultKind::Termination, hosts, RELAUNCH_IN_A_SECOND);
 
             expect_recovery_from_backup(run)?;
@@ -446,7 +446,7 @@ fn restore_is_finished_only_if_every_copy_is_accounted_for() {
 
             run.inject_all(fault, hosts.clone(), FOREVER);
 
-            // This launches `NEWCOMER`, a blank host, in the middle of the restore.
+            // This launches `NEWCOMER`, an empty host, in the middle of the restore.
             run.add_host();
 
             expect_ending(run, ending, STALLED_RECOVERY_LIMIT)?;

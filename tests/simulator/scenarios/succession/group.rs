@@ -224,7 +224,13 @@ impl Group {
     }
 
     pub(super) fn cluster_id_on(&self, host: HostIndex) -> Option<ClusterId> {
-        let cluster = self.cluster.world.machine(host).founding().cluster.as_ref();
+        let cluster = self
+            .cluster
+            .world
+            .machine(host)
+            .bootstrap_status()
+            .cluster
+            .as_ref();
         cluster.map(|cluster| cluster.id)
     }
 

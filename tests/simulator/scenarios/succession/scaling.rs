@@ -299,8 +299,13 @@ fn observer_follows_a_group_that_has_bootstrapped_again() {
             assert!(group.has_quorum(observer), "seed {seed}");
         }
 
-        let stored = &group.cluster.world.record(observer).founding.knowledge;
-        assert_eq!(stored.foundings.len(), 1);
+        let stored = &group
+            .cluster
+            .world
+            .record(observer)
+            .bootstrap
+            .replicated_state;
+        assert_eq!(stored.initial_configs.len(), 1);
     }
 }
 

@@ -439,7 +439,13 @@ fn missing_creator(group: &Group, host: HostIndex) -> Option<MissingCreator> {
 
 #[track_caller]
 fn assert_voters_are_in_seat_order(group: &Group, host: HostIndex, answer: &Peers) {
-    let cluster = group.cluster.world.machine(host).founding().cluster.iter();
+    let cluster = group
+        .cluster
+        .world
+        .machine(host)
+        .bootstrap_status()
+        .cluster
+        .iter();
     let voters = cluster.flat_map(|cluster| &cluster.voters);
 
     let ordinals = Vec::from_iter(voters.map(|voter| voter.ordinal.map(u32::from)));

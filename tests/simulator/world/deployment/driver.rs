@@ -28,13 +28,19 @@ const ANSWER_TIME: Duration = Duration::from_millis(500);
 impl Deployment {
     /// Returns the server's view, if it responds.
     pub(super) fn poll_server(&mut self, host: HostIndex) -> Option<ServerView> {
-        let cluster_id = self.world.machine(host).founding().cluster.as_ref()?.id;
+        let cluster_id = self
+            .world
+            .machine(host)
+            .bootstrap_status()
+            .cluster
+            .as_ref()?
+            .id;
         let view = self
             .answers_in_known_cluster(host)
             .then(|| self.server_view(host));
         self.world.drive_machine(host, |machine, now| {
             machine
-                .council()
+                .membership_rpc()
                 .note_applied(view.as_ref().and_then(|view| view.index));
             match &view {
                 // No fault restores a backup, so the progress counter, which is costly to gossip, is left out.
@@ -50,13 +56,13 @@ impl Deployment {
 
     /// Returns true if the server responds, and belongs to its agent's cluster.
     pub(super) fn answers_in_known_cluster(&self, host: HostIndex) -> bool {
-        let cluster = self.world.machine(host).founding().cluster.as_ref();
+        let cluster = self.world.machine(host).bootstrap_status().cluster.as_ref();
         cluster
             .filter(|_| self.raft.answers(host))
             .is_some_and(|cluster| {
                 let member = self.raft.data(host).member;
                 let is_restored = self.inherited.contains_key(&raft::cluster_of(member));
-                !is_restored && cluster.founding.is_some()
+                !is_restored && cluster.initial_config.is_some()
                     || derived_id(member).is_none_or(|id| id == cluster.id)
             })
     }
@@ -108,8 +114,11 @@ impl Deployment {
         has_run: Option<bool>,
     ) -> Option<NodeId> {
         let machine = self.world.machine(host);
-        let (holders, agents) = (&machine.founding().holders, &machine.membership().members);
-        let (cluster, addr) = (machine.founding().cluster.as_ref()?, seat.address);
+        let (holders, agents) = (
+            &machine.bootstrap_status().holders,
+            &machine.membership().members,
+        );
+        let (cluster, addr) = (machine.bootstrap_status().cluster.as_ref()?, seat.address);
         let may_hold = |agent: &&Member| {
             agent.addr == addr
                 && (has_run != Some(true)
@@ -151,7 +160,7 @@ impl Deployment {
         let cluster = self
             .world
             .machine(host)
-            .founding()
+            .bootstrap_status()
             .cluster
             .as_ref()
             .unwrap();

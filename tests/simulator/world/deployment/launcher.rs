@@ -181,7 +181,11 @@ impl Deployment {
         // No fault brings an old volume back.
         let (is_superseded, needs_contact) = (false, true);
         let resume = Resume::of(
-            (machine.membership(), machine.founding(), machine.quorum()),
+            (
+                machine.membership(),
+                machine.bootstrap_status(),
+                machine.quorum(),
+            ),
             machine.me().id,
             is_superseded,
             needs_contact,
@@ -193,7 +197,10 @@ impl Deployment {
         let report = self.inspect_data_dir(host);
         let installed = self.host_report(host).installed_version;
         let decision = self.world.drive_machine(host, |machine, now| {
-            machine.council().replica().set_installed_version(installed);
+            machine
+                .membership_rpc()
+                .replica()
+                .set_installed_version(installed);
             machine.server_attests(report.clone(), now);
             machine.server_asks(Some(&report.server_id), now)
         });
@@ -204,7 +211,7 @@ impl Deployment {
                 && self
                     .world
                     .machine(host)
-                    .founding()
+                    .bootstrap_status()
                     .replaced_data()
                     .is_some() =>
             {
@@ -281,7 +288,7 @@ impl Deployment {
             let cluster = self
                 .world
                 .machine(host)
-                .founding()
+                .bootstrap_status()
                 .cluster
                 .as_ref()
                 .map(|cluster| cluster.id);
@@ -317,13 +324,15 @@ impl Deployment {
             is_of_other_voter: self
                 .world
                 .machine(host)
-                .founding()
+                .bootstrap_status()
                 .other_voter_with_local_data(self.node_id(host))
                 .is_some(),
             ..Local::default()
         };
-        let (data, cluster) =
-            local.check(self.world.machine(host).founding(), self.node_id(host))?;
+        let (data, cluster) = local.check(
+            self.world.machine(host).bootstrap_status(),
+            self.node_id(host),
+        )?;
         let responds = |peer: &HostIndex| {
             self.agents_connect(host, *peer)
                 && self.raft.answers(*peer)
@@ -349,7 +358,7 @@ impl Deployment {
         }));
         Evidence::from_responses(
             (data, cluster),
-            machine.founding(),
+            machine.bootstrap_status(),
             leader,
             &responses,
             false,

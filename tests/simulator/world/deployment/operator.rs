@@ -310,13 +310,17 @@ impl Deployment {
         }
         let machine = self.world.machine(host);
         survivors::choose(
-            (machine.membership(), machine.founding(), machine.quorum()),
+            (
+                machine.membership(),
+                machine.bootstrap_status(),
+                machine.quorum(),
+            ),
             &unmanaged,
             Support::Ranked,
             Some(machine.me().id),
         )
         .map_err(|refusal| format!("{refusal:?}"))?;
-        let cluster_id = machine.founding().cluster.as_ref().unwrap().id;
+        let cluster_id = machine.bootstrap_status().cluster.as_ref().unwrap().id;
         let intact =
             raft::voters(self.raft.configuration()).filter(|(id, it)| self.raft.holds(*id, *it));
         if intact.map(|(_, it)| self.raft.data(it).applied).max()

@@ -321,7 +321,7 @@ impl Deployment {
     pub(crate) fn status(&mut self, host: HostIndex) -> Option<(Assessment, Verdict)> {
         let (now, has_agent) = (self.world.now, self.has_agent(host));
         let machine = self.world.machine_mut(host).filter(|_| has_agent)?;
-        let latest = machine.council().replica().state().latest.clone();
+        let latest = machine.membership_rpc().replica().state().latest.clone();
         let shared = SharedState {
             latest,
             ..SharedState::default()

@@ -98,12 +98,12 @@ impl Deployment {
         }
 
         let machine = self.world.machine(host);
-        let known = survivors::known_servers(machine.founding());
+        let known = survivors::known_servers(machine.bootstrap_status());
         let Some(cluster) = survivors::cluster_by_member_ids(&member, &peers, &known) else {
             return Reply::Open;
         };
         let id: ServerId = format!("etcd:{cluster}/{member}").try_into().unwrap();
-        survivors::client_port_reply(&id, machine.membership(), machine.founding())
+        survivors::client_port_reply(&id, machine.membership(), machine.bootstrap_status())
     }
 
     /// Returns the ids that a running server shows without a password: its own, and those of the members that it reaches.

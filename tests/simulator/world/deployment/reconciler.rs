@@ -141,11 +141,11 @@ impl Deployment {
         let now = self.world.now;
         let machine = self.world.machine_mut(host).unwrap();
         let stored = &mut self.hosts[host];
-        if let Some(Event::Surveyed(_, mut reports)) = machine.council().poll_event() {
+        if let Some(Event::Surveyed(_, mut reports)) = machine.membership_rpc().poll_event() {
             reports.insert(machine.me().id, machine.account(now));
             stored.reconciler.reports = Some(reports);
         }
-        let history = &machine.council().replica().state().history;
+        let history = &machine.membership_rpc().replica().state().history;
         if stored.history != *history {
             stored.history = history.clone();
         }
@@ -153,7 +153,7 @@ impl Deployment {
             .reconciler
             .round
             .take()
-            .filter(|_| machine.founding().cluster.is_some());
+            .filter(|_| machine.bootstrap_status().cluster.is_some());
         let round = round.and_then(|round| self.continue_round(host, round));
         if self.has_agent(host) {
             self.hosts[host].reconciler.round = round.or_else(|| self.begin_round(host));
@@ -278,7 +278,7 @@ impl Deployment {
         let cluster_id = self
             .world
             .machine(host)
-            .founding()
+            .bootstrap_status()
             .cluster
             .as_ref()
             .unwrap()
@@ -299,9 +299,11 @@ impl Deployment {
             self.world.machine(host),
             &mut self.hosts[host].reconciler.new_voter,
         );
-        if let Some((to, status)) = new_voter.status(machine.founding(), machine.membership()) {
+        if let Some((to, status)) =
+            new_voter.status(machine.bootstrap_status(), machine.membership())
+        {
             self.world
-                .drive_machine(host, |machine, _| machine.council().tell(to, status));
+                .drive_machine(host, |machine, _| machine.membership_rpc().tell(to, status));
         }
     }
 
@@ -338,7 +340,7 @@ impl Deployment {
         self.respond(request, plan.response);
         for (to, status) in plan.statuses {
             self.world
-                .drive_machine(host, |machine, _| machine.council().tell(to, status));
+                .drive_machine(host, |machine, _| machine.membership_rpc().tell(to, status));
         }
         self.hosts[host].reconciler.successor = plan.hands_over_to;
         if plan.moves_leadership
@@ -553,7 +555,7 @@ impl Deployment {
         self.hosts[host].reconciler.reports = asked.is_none().then(BTreeMap::new);
         if let Some(asked) = asked {
             self.world.drive_machine(host, |machine, now| {
-                machine.council().survey(asked, about, now)
+                machine.membership_rpc().survey(asked, about, now)
             });
         }
     }
@@ -563,7 +565,7 @@ impl Deployment {
         self.world
             .machine_mut(host)
             .unwrap()
-            .council()
+            .membership_rpc()
             .replica()
             .update(update, now);
     }
@@ -599,7 +601,7 @@ impl Deployment {
             .world
             .machine_mut(host)
             .unwrap()
-            .council()
+            .membership_rpc()
             .replica()
             .state()
             .clone();
@@ -621,7 +623,7 @@ impl Deployment {
                 skips_periodic_comparison: false,
             },
             server,
-            cluster: machine.founding().cluster.as_ref().unwrap(),
+            cluster: machine.bootstrap_status().cluster.as_ref().unwrap(),
             agents: machine.membership(),
             terminated: &terminated.map(|agent| agent.id).collect(),
             unhealthy: &Default::default(),

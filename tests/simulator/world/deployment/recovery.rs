@@ -72,7 +72,11 @@ impl Deployment {
     }
 
     pub(crate) fn knows_cluster(&self, host: HostIndex) -> bool {
-        self.world.machine(host).founding().cluster.is_some()
+        self.world
+            .machine(host)
+            .bootstrap_status()
+            .cluster
+            .is_some()
     }
 
     /// Runs `backup restore` on `host`, until the cluster is closed or the request is refused.
@@ -168,7 +172,7 @@ impl Deployment {
                 import_quorum: self.site.source.as_ref().map(|_| self.setup.voters),
             },
             membership: &membership,
-            bootstrap: machine.founding(),
+            bootstrap: machine.bootstrap_status(),
             quorum: machine.quorum(),
             peers: disaster_recovery::peers(&membership, |text| serde_json::from_str(text).ok()),
             server: Some(self.server_facts(host)),

@@ -17,7 +17,7 @@ impl Deployment {
             .world
             .machine_mut(host)
             .unwrap()
-            .council()
+            .membership_rpc()
             .replica()
             .state()
             .clone();
@@ -25,10 +25,10 @@ impl Deployment {
         let facts = Facts {
             me: machine.me().id,
             membership: machine.membership(),
-            decision: &machine.founding().decision,
+            decision: &machine.bootstrap_status().decision,
             shared: &shared,
             serves: stored.reconciler.serves,
-            has_admission_status: machine.founding().admits.is_some()
+            has_admission_status: machine.bootstrap_status().admits.is_some()
                 || self.setup.mutant == Some(Safeguard::ConfirmedRemoval),
             replace_failed: self.setup.repairs.then_some(LONG_TIMEOUT),
         };

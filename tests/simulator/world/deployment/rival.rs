@@ -14,7 +14,7 @@ impl Deployment {
         self.world.attach_server(rival);
         self.world.start(rival);
         self.wait_for(|it| {
-            let cluster = it.world.machine(rival).founding().cluster.as_ref();
+            let cluster = it.world.machine(rival).bootstrap_status().cluster.as_ref();
             cluster.is_some_and(|cluster| cluster.established)
         });
 
@@ -24,7 +24,7 @@ impl Deployment {
 
     /// Runs `bootstrap resolve` on each of the deployment's hosts, and keeps the cluster of host 0.
     pub(crate) fn abandon_rival(&mut self) {
-        let status = self.world.machine(0).founding();
+        let status = self.world.machine(0).bootstrap_status();
         let kept = status.cluster.as_ref().unwrap().id;
         for host in 0..self.hosts.len() {
             if !self.has_agent(host) {

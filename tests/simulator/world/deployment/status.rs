@@ -19,7 +19,7 @@ impl Deployment {
             .world
             .machine_mut(host)
             .unwrap()
-            .council()
+            .membership_rpc()
             .replica()
             .state()
             .committed_at();
@@ -34,7 +34,7 @@ impl Deployment {
                 && membership
                     .members
                     .get(&self.node_id(*peer))
-                    .is_some_and(|it| it.founding.attestation == Attestation::Blank)
+                    .is_some_and(|it| it.bootstrap.attestation == Attestation::Empty)
                 && self.world.machine(*peer).account(now).server == ReportedServerState::Lost
         };
         let controller = self
@@ -55,7 +55,7 @@ impl Deployment {
             me,
             now,
             membership,
-            bootstrap: machine.founding(),
+            bootstrap: machine.bootstrap_status(),
             quorum: machine.quorum(),
             voter_list: machine.voter_list(),
             encryption: &machine.secrecy(),

@@ -74,7 +74,7 @@ impl Deployment {
             .world
             .machine_mut(host)
             .unwrap()
-            .council()
+            .membership_rpc()
             .replica()
             .state()
             .turns;
@@ -87,7 +87,7 @@ impl Deployment {
 
     pub(super) fn seems_needed(&mut self, host: HostIndex) -> bool {
         let machine = self.world.machine_mut(host).unwrap();
-        let shared = machine.council().replica().state().clone();
+        let shared = machine.membership_rpc().replica().state().clone();
         shared.depends_on(machine.me().id, machine.membership())
             && self.setup.mutant != Some(Safeguard::TurnTolerance)
     }
@@ -104,7 +104,7 @@ impl Deployment {
             .world
             .machine_mut(host)
             .unwrap()
-            .council()
+            .membership_rpc()
             .replica()
             .state();
         let is_rollout_stopped = shared

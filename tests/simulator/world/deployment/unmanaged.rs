@@ -122,7 +122,7 @@ impl Deployment {
             state.unmanaged.ejected.observe(
                 machine.me().id,
                 machine.membership(),
-                machine.founding(),
+                machine.bootstrap_status(),
             );
         }
         let is_pending = machine.pending_recovery().is_some();
@@ -143,7 +143,7 @@ impl Deployment {
 
     fn check_ports(&mut self, host: HostIndex) {
         let machine = self.world.machine(host);
-        let status = machine.founding();
+        let status = machine.bootstrap_status();
         let controller = self.hosts[host].recovery.controller.as_ref();
         let record = controller.and_then(|it| it.state().record.as_ref());
         let recorded = record.and_then(|it| it.generations.last());
@@ -212,7 +212,7 @@ impl Deployment {
     }
 
     fn assessment(&self, host: HostIndex) -> Assessment {
-        let status = self.world.machine(host).founding();
+        let status = self.world.machine(host).bootstrap_status();
         match &status.decision {
             Decision::Resume(group) if group.established && !group.recovers => {
                 Assessment::Confirmed
@@ -230,7 +230,7 @@ impl Deployment {
 
     fn keep_resume_record(&mut self, host: HostIndex) {
         let assessment = self.assessment(host);
-        let status = self.world.machine(host).founding();
+        let status = self.world.machine(host).bootstrap_status();
         if let Some(group) = status.decision.group() {
             let is_voter = |peer: &HostIndex| {
                 !self.world.never_ran(*peer)

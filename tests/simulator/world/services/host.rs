@@ -230,7 +230,7 @@ impl WebHost {
             expect: self.expect,
             endpoints,
             tags,
-            founding: BootstrapSummary::default(),
+            bootstrap: BootstrapSummary::default(),
         }
     }
 

@@ -110,7 +110,7 @@ impl ServiceFleet {
             me: machine.me().id,
             now: self.world.now,
             membership: &distort(machine.membership(), mutant),
-            bootstrap: machine.founding(),
+            bootstrap: machine.bootstrap_status(),
             quorum: machine.quorum(),
             voter_list: machine.voter_list(),
             encryption: &machine.secrecy(),
@@ -131,7 +131,7 @@ impl ServiceFleet {
             standalone: Vec::new(),
         });
 
-        let voters = machine.founding().cluster.iter();
+        let voters = machine.bootstrap_status().cluster.iter();
         let voters = voters.flat_map(|cluster| &cluster.voters);
         let offered = view.members().map(|members| {
             let serving = members.iter().filter(|member| !member.endpoints.is_empty());
@@ -151,7 +151,7 @@ impl ServiceFleet {
         let at_ms = self.world.unix_ms + self.world.elapsed().as_millis() as u64;
 
         self.world.drive_machine(host, |machine, now| {
-            let cluster = machine.founding().cluster.clone();
+            let cluster = machine.bootstrap_status().cluster.clone();
             let unreachable = machine.gossip().unreachable_members();
             let change = cluster.as_ref().map(|cluster| SeatChange {
                 me: machine.me().id,

@@ -121,13 +121,13 @@ fn record(me: usize, of: &FounderModelState) -> BootstrapRecord {
         ReplicatedState::default()
     };
     state
-        .foundings
+        .initial_configs
         .insert(initial_config.id(), CERTIFICATE.clone());
     BootstrapRecord {
         cluster_name: Some(name()),
-        knowledge: state,
+        replicated_state: state,
         notes: Some(history),
-        ..BootstrapRecord::blank(key(me))
+        ..BootstrapRecord::empty(key(me))
     }
 }
 
@@ -314,7 +314,7 @@ impl Agent {
             holds: false,
         };
         let sent = self.receive((self.me + 1) % 3, Body::Look(probe));
-        sent.iter().any(|(_, body)| matches!(body, Body::Blank(_)))
+        sent.iter().any(|(_, body)| matches!(body, Body::Empty(_)))
     }
 
     /// Delivers a response from founder `other` that its server is empty and waiting.
@@ -324,7 +324,7 @@ impl Agent {
             number: self.machine.empty_data_check.number(),
             holds: false,
         };
-        self.receive(other, Body::Blank(probe));
+        self.receive(other, Body::Empty(probe));
     }
 }
 

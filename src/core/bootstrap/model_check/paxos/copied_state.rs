@@ -90,12 +90,12 @@ fn attest(node: &mut Node) {
 
 impl Model {
     fn new(scenario: Scenario, mutant: Option<Mutant>) -> Self {
-        let knowledge = bootstrapped_state(0..3);
+        let replicated_state = bootstrapped_state(0..3);
         let mut node = Node::start(
             config(0),
             BootstrapRecord {
-                knowledge,
-                ..BootstrapRecord::blank(key(0))
+                replicated_state,
+                ..BootstrapRecord::empty(key(0))
             },
         );
         let cluster_id = node.machine.cluster().unwrap().id;
@@ -110,7 +110,7 @@ impl Model {
             Scenario::CopiedState => (OTHER, (2, OTHER)),
         };
         let remembered = claim(reported, cluster_id, 30);
-        let mut peers = node.disk.knowledge.clone();
+        let mut peers = node.disk.replicated_state.clone();
         publish(&mut peers, other_agent, claim(its_server, cluster_id, 5));
         publish(&mut peers, 0, remembered.clone());
         Self {
@@ -152,7 +152,7 @@ impl Model {
                 }
                 Step::PeerSyncs(peer) => {
                     peers[peer - 1].merge(
-                        &node.disk.knowledge,
+                        &node.disk.replicated_state,
                         &name(),
                         id(peer),
                         DirectiveScope::Everywhere,

@@ -89,7 +89,7 @@ impl Servers {
             .round()
             .map(|paxos_round| paxos_round.current_request(&terms()))
         {
-            Some(Body::Accept(accept)) => Some(accept.founding),
+            Some(Body::Accept(accept)) => Some(accept.initial_config),
             _ => None,
         }
     }
@@ -108,7 +108,7 @@ impl Servers {
                 votes.push(Vote {
                     server,
                     ballot: accepted.ballot,
-                    config: accepted.founding.clone(),
+                    config: accepted.initial_config.clone(),
                 });
             }
         }
@@ -144,7 +144,7 @@ fn terms() -> FounderExpectation {
 }
 
 fn new_servers(servers: usize) -> Servers {
-    Servers::new((0..servers).map(|server| BootstrapRecord::blank(key(server))))
+    Servers::new((0..servers).map(|server| BootstrapRecord::empty(key(server))))
 }
 
 /// Returns true if the production proposer would consider `initial_config` chosen, had all these servers accepted it in
@@ -214,7 +214,7 @@ fn catches_quorum_spread_over_different_ballots() {
 
     // Those of round 4 alone do.
     let has_concluded = servers.act(a, |paxos, part| paxos.conclude(part).is_some());
-    let certificates = &servers.0[a].replicated_state().foundings;
+    let certificates = &servers.0[a].replicated_state().initial_configs;
     assert!(has_concluded);
     assert!(certificates.contains_key(&second.id()));
 }
@@ -287,7 +287,7 @@ fn catches_vote_record_shared_by_two_cluster_names() {
 
 fn new_servers_with_cluster_name(servers: usize, cluster_name: &ClusterName) -> Servers {
     Servers::new((0..servers).map(|server| {
-        BootstrapRecord::blank(key(server))
+        BootstrapRecord::empty(key(server))
             .with_cluster_name(cluster_name, DirectiveScope::Everywhere)
     }))
 }
@@ -306,7 +306,7 @@ fn accept_own_proposal(
     record.accepted = Some(AcceptedProposal {
         ballot,
         terms: terms(),
-        founding: InitialConfig::new(cluster_name, ballot, vec![founder(server)], None),
+        initial_config: InitialConfig::new(cluster_name, ballot, vec![founder(server)], None),
     });
 }
 
@@ -327,8 +327,9 @@ fn catches_joining_server_that_forgets_certified_config() {
     );
 
     let mut records = [founders[0], founders[1], joiner, other_joiner].map(|server| {
-        let mut record = BootstrapRecord::blank(key(server));
-        record.knowledge.foundings = [(initial_config.id(), certify(&initial_config))].into();
+        let mut record = BootstrapRecord::empty(key(server));
+        record.replicated_state.initial_configs =
+            [(initial_config.id(), certify(&initial_config))].into();
         // A restart keeps only what is on disk.
         let on_disk = serde_json::to_string(&record).unwrap();
         serde_json::from_str::<BootstrapRecord>(&on_disk).unwrap()
@@ -340,8 +341,11 @@ fn catches_joining_server_that_forgets_certified_config() {
     assert_eq!(proposal, None);
 
     // Without it, they are a quorum of two for a second cluster.
-    records[joiner].knowledge.foundings.clear();
-    records[other_joiner].knowledge.foundings.clear();
+    records[joiner].replicated_state.initial_configs.clear();
+    records[other_joiner]
+        .replicated_state
+        .initial_configs
+        .clear();
     let mut servers = Servers::new(records);
     let second = servers
         .propose(Round(2), Proposer(joiner), PromisedBy(other_joiner))

@@ -51,7 +51,7 @@ fn state_without_directives() -> ReplicatedState {
         .map(|initial_config| (initial_config.id(), certify(&initial_config)))
         .collect();
     ReplicatedState {
-        foundings: certificates,
+        initial_configs: certificates,
         ..ReplicatedState::default()
     }
 }
@@ -80,14 +80,14 @@ fn issue_keep_directive(
     known: &[&Signed<Directive>],
 ) -> Signed<Directive> {
     let mut state = state_without_directives();
-    state.words = known
+    state.directives = known
         .iter()
         .map(|directive| (directive.id(), (*directive).clone()))
         .collect();
     let record =
-        BootstrapRecord::blank(key(node)).with_cluster_name(&name(), DirectiveScope::Everywhere);
+        BootstrapRecord::empty(key(node)).with_cluster_name(&name(), DirectiveScope::Everywhere);
     let mut paxos = PaxosInstance::new(BootstrapRecord {
-        knowledge: state,
+        replicated_state: state,
         ..record
     });
     let ids = rival_configs().map(|initial_config| initial_config.id());
@@ -102,7 +102,7 @@ fn issue_keep_directive(
         |directive: &&Signed<Directive>| !known.iter().any(|known| known.id() == directive.id());
     paxos
         .replicated_state()
-        .words
+        .directives
         .values()
         .find(new)
         .unwrap()
@@ -132,7 +132,7 @@ fn states(
     let arrive = |(at, directive): (usize, &Signed<Directive>)| {
         let directives = [(directive.id(), directive.clone())].into();
         let theirs = ReplicatedState {
-            words: directives,
+            directives,
             ..ReplicatedState::default()
         };
         assert!(state.merge(&theirs, &name(), id(5), DirectiveScope::Everywhere));
@@ -280,15 +280,15 @@ fn catches_directives_without_causal_history() {
 /// Returns the state as if no directive recorded which others its author had seen.
 fn without_causal_history(state: &ReplicatedState) -> ReplicatedState {
     let mut stripped = state.clone();
-    stripped.words.clear();
-    for original in state.words.values() {
+    stripped.directives.clear();
+    for original in state.directives.values() {
         let author = (0..3).find(|node| id(*node) == original.node).unwrap();
         let directive = Directive {
             seen: [].into(),
             ..(**original).clone()
         };
         stripped
-            .words
+            .directives
             .insert(directive.id(), signed(author, directive));
     }
     stripped

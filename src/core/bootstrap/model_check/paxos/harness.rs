@@ -51,7 +51,7 @@ impl Node {
         let number = self.machine.timers.state_request_nonce(id(peer)) ^ u64::from(!is_fresh);
         let body = Body::Answer(Box::new(ReplicatedStateResponse {
             number,
-            knowledge: state.clone(),
+            replicated_state: state.clone(),
         }));
         let bytes = minicbor::to_vec(Message {
             cluster_name: name(),
@@ -75,13 +75,13 @@ pub(super) fn bootstrapped_state(founders: impl Iterator<Item = usize>) -> Repli
         None,
     );
     ReplicatedState {
-        foundings: [(initial_config.id(), certify(&initial_config))].into(),
+        initial_configs: [(initial_config.id(), certify(&initial_config))].into(),
         ..ReplicatedState::default()
     }
 }
 
 /// Returns the gossip entry of a live peer that advertises this digest of its replicated state.
-pub(super) fn live_peer(peer: usize, knowledge: Option<u64>) -> PeerViewEntry {
+pub(super) fn live_peer(peer: usize, replicated_state: Option<u64>) -> PeerViewEntry {
     PeerViewEntry {
         founder: founder(peer),
         zone: None,
@@ -91,7 +91,7 @@ pub(super) fn live_peer(peer: usize, knowledge: Option<u64>) -> PeerViewEntry {
         named: None,
         cluster_id: None,
         attestation: Attestation::Silent,
-        knowledge,
+        replicated_state,
     }
 }
 

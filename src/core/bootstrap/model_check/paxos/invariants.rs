@@ -46,15 +46,15 @@ impl PhaseTwoIndex {
     /// Indexes a new message if it belongs to phase 2. Asserts that configurations with the same id are identical.
     pub(super) fn index_message(&mut self, message: usize, envelope: &Envelope) {
         let (ballot, initial_config) = match &envelope.body {
-            Body::Accept(accept) => (accept.ballot, Some(&accept.founding)),
+            Body::Accept(accept) => (accept.ballot, Some(&accept.initial_config)),
             Body::Accepted(acceptance) => (acceptance.ballot, None),
             Body::Prepare(_)
             | Body::Promise(_)
             | Body::Nack(_)
             | Body::Known(_)
             | Body::Look(_)
-            | Body::Blank(_)
-            | Body::NotBlank(_)
+            | Body::Empty(_)
+            | Body::NotEmpty(_)
             | Body::Ask(_)
             | Body::Answer(_) => return,
         };
@@ -215,7 +215,7 @@ fn describe(body: &Body) -> String {
                 |accepted| {
                     format!(
                         "{} in {}",
-                        describe_config(&accepted.founding),
+                        describe_config(&accepted.initial_config),
                         accepted.ballot.round
                     )
                 },
@@ -226,7 +226,7 @@ fn describe(body: &Body) -> String {
             format!(
                 "Accept({}, {})",
                 accept.ballot.round,
-                describe_config(&accept.founding)
+                describe_config(&accept.initial_config)
             )
         }
         Body::Accepted(acceptance) => format!("Accepted({})", acceptance.ballot.round),
@@ -234,7 +234,7 @@ fn describe(body: &Body) -> String {
             format!(
                 "Known({})",
                 state
-                    .foundings
+                    .initial_configs
                     .values()
                     .map(|known| describe_config(known))
                     .collect::<Vec<_>>()
@@ -243,8 +243,8 @@ fn describe(body: &Body) -> String {
         }
         Body::Nack(_)
         | Body::Look(_)
-        | Body::Blank(_)
-        | Body::NotBlank(_)
+        | Body::Empty(_)
+        | Body::NotEmpty(_)
         | Body::Ask(_)
         | Body::Answer(_) => format!("{body:?}"),
     }

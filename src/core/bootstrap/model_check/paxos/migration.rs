@@ -65,7 +65,7 @@ fn legacy_config(founders: usize) -> InitialConfig {
 fn stored(
     Cluster {
         id,
-        founding: initial_config,
+        initial_config,
         voters,
         config_index,
         established,
@@ -86,7 +86,7 @@ fn migrated(server: usize, former_id: NodeId, mut fields: Value) -> BootstrapRec
             Role::Server,
             &founder(server).endpoints,
         )
-        .founding
+        .bootstrap
 }
 
 /// Model of migrated Paxos votes. Servers 0 and 1 accepted an initial configuration before the upgrade, and server 0
@@ -202,7 +202,7 @@ impl MigratedVotesModel {
             let before = servers
                 .iter()
                 .flatten()
-                .flat_map(|(it, _)| it.replicated_state().foundings.keys());
+                .flat_map(|(it, _)| it.replicated_state().initial_configs.keys());
             let ids: Vec<_> = before.copied().collect();
             certified.extend(ids.iter().map(|id| *id == earlier));
             if certified.contains(&false) {
@@ -298,7 +298,7 @@ fn find_wrong_start_decision(
         shared,
     );
     let config = Config {
-        words: scope,
+        directive_scope: scope,
         ..config(me)
     };
     find_violation(
@@ -352,13 +352,13 @@ fn find_wrong_start_decision(
                             },
                             node.now,
                         );
-                        node.receive(server, &record.knowledge, true);
+                        node.receive(server, &record.replicated_state, true);
                     }
                 }
                 node.save();
             }
             let decision = node.machine.decision();
-            let awaits_peer = node.disk.knowledge.reports.contains_key(&id(1))
+            let awaits_peer = node.disk.replicated_state.reports.contains_key(&id(1))
                 && !heard.contains(&1)
                 && matches!(decision.reasons(), [Reason::Other { .. }]);
             let is_started = matches!(decision, Decision::Bootstrap(_) | Decision::Resume(_));
@@ -373,7 +373,8 @@ fn find_wrong_start_decision(
                 }
                 Some(_) => is_started || awaits_peer,
             };
-            let reporters: Vec<NodeId> = node.disk.knowledge.reports.keys().copied().collect();
+            let reporters: Vec<NodeId> =
+                node.disk.replicated_state.reports.keys().copied().collect();
             let own = node
                 .disk
                 .own_report()

@@ -66,8 +66,8 @@ impl Hash for PaxosModelState {
         hasher.write_u64(d << 32 | e << 16 | f);
         self.sent
             .iter()
-            .filter(|word| **word != 0)
-            .for_each(|word| hasher.write_u64(*word));
+            .filter(|directive| **directive != 0)
+            .for_each(|directive| hasher.write_u64(*directive));
     }
 }
 
@@ -79,11 +79,11 @@ impl PaxosModelState {
     /// Returns the numbers of the messages in `messages` that have been sent.
     pub(super) fn sent_of(&self, messages: &MessageBitSet) -> Vec<u16> {
         let mut numbers = Vec::new();
-        for (word, (sent, messages)) in self.sent.iter().zip(messages).enumerate() {
+        for (directive, (sent, messages)) in self.sent.iter().zip(messages).enumerate() {
             let mut rest = sent & messages;
             while rest != 0 {
                 numbers.push(
-                    u16::try_from(word * 64).unwrap()
+                    u16::try_from(directive * 64).unwrap()
                         + u16::try_from(rest.trailing_zeros()).unwrap(),
                 );
                 rest &= rest - 1;

@@ -52,7 +52,7 @@ fn find_wrong_join_decision(mutant: Option<Mutant>) -> Option<Vec<DataStep>> {
     let cluster = bootstrapped_state(0..OUTSIDER);
     let joins = |node: &Node| matches!(node.machine.decision(), Decision::Join(_));
     find_violation(&[LearnCluster, Attest, Wipe, Join, Restart], |trace| {
-        let mut node = Node::start(config(OUTSIDER), BootstrapRecord::blank(key(OUTSIDER)));
+        let mut node = Node::start(config(OUTSIDER), BootstrapRecord::empty(key(OUTSIDER)));
         let mut data = Data::Foreign;
         let mut attested = None;
         for step in trace {
@@ -115,8 +115,8 @@ fn find_takeover_by_join_only_agent(
 ) -> Option<Vec<OverrideStep>> {
     use OverrideStep::*;
     let record = BootstrapRecord {
-        knowledge: bootstrapped_state(0..OUTSIDER),
-        ..BootstrapRecord::blank(key(0))
+        replicated_state: bootstrapped_state(0..OUTSIDER),
+        ..BootstrapRecord::empty(key(0))
     };
     let peer_view = PeerView {
         nodes: (0..=OUTSIDER)
@@ -134,7 +134,7 @@ fn find_takeover_by_join_only_agent(
         BootstrapPolicy::JoinOnly
     };
     let joiner = Config {
-        words: scope,
+        directive_scope: scope,
         admission,
         terms: None,
         ..config(OUTSIDER)
@@ -149,12 +149,12 @@ fn find_takeover_by_join_only_agent(
     find_violation(&steps, |trace| {
         let mut founder = Node::start(
             Config {
-                words: scope,
+                directive_scope: scope,
                 ..config(0)
             },
             record.clone(),
         );
-        let mut outsider = Node::start(joiner.clone(), BootstrapRecord::blank(key(OUTSIDER)));
+        let mut outsider = Node::start(joiner.clone(), BootstrapRecord::empty(key(OUTSIDER)));
         founder
             .machine
             .handle_sightings(peer_view.clone(), founder.now);
@@ -173,8 +173,8 @@ fn find_takeover_by_join_only_agent(
                         .ok();
                 }
                 Post(_) => {}
-                OutsiderSyncs => outsider.receive(0, &founder.disk.knowledge, true),
-                FounderSyncs => founder.receive(OUTSIDER, &outsider.disk.knowledge, true),
+                OutsiderSyncs => outsider.receive(0, &founder.disk.replicated_state, true),
+                FounderSyncs => founder.receive(OUTSIDER, &outsider.disk.replicated_state, true),
                 FounderAsks => _ = founder.machine.server_asks(None, founder.now),
             }
             founder.save();

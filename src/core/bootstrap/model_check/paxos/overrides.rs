@@ -98,9 +98,9 @@ impl Host {
                 };
                 let known = paxos
                     .replicated_state()
-                    .foundings
+                    .initial_configs
                     .values()
-                    .map(Certificate::founding);
+                    .map(Certificate::initial_config);
                 let ids: Vec<_> = known.filter(mine).map(InitialConfig::id).collect();
                 paxos.update_report(|own| {
                     own.consents
@@ -122,9 +122,11 @@ impl Host {
                 .iter()
                 .filter(|(_, reply)| **reply == OverrideReply::Accepted)
             {
-                let founders: Vec<NodeId> = self.record.knowledge.foundings[offer].ids().collect();
+                let founders: Vec<NodeId> = self.record.replicated_state.initial_configs[offer]
+                    .ids()
+                    .collect();
                 for founder in founders {
-                    let reports = &mut self.record.knowledge.reports;
+                    let reports = &mut self.record.replicated_state.reports;
                     let mut report = reports
                         .get(&founder)
                         .map(|report| (**report).clone())
@@ -170,7 +172,7 @@ impl Search {
         let host = self.host(world[agent]);
         let mut steps = Vec::new();
         for other in (0..AGENTS).filter(|other| *other != agent) {
-            let theirs = self.host(world[other]).record.knowledge;
+            let theirs = self.host(world[other]).record.replicated_state;
             let mut paxos = PaxosInstance::new(host.record.clone());
             if paxos.learn(&theirs, &name(), DirectiveScope::Everywhere) {
                 let learnt = host.clone().evaluate_overrides(paxos, self.mutant);
@@ -179,9 +181,14 @@ impl Search {
         }
         for (number, (_, founders)) in (1..).zip(OVERRIDES).filter(|(_, (at, _))| *at == agent) {
             let founders: BTreeSet<NodeId> = founders.iter().copied().map(id).collect();
-            let has_issued = host.record.knowledge.foundings.values().any(|certificate| {
-                certificate.operator().is_some() && certificate.ballot().node == id(agent)
-            });
+            let has_issued =
+                host.record
+                    .replicated_state
+                    .initial_configs
+                    .values()
+                    .any(|certificate| {
+                        certificate.operator().is_some() && certificate.ballot().node == id(agent)
+                    });
             let known: Vec<_> = (0..AGENTS).map(founder).collect();
             let known: Vec<_> = known.iter().collect();
             let built = operator::build_override(
@@ -259,9 +266,9 @@ impl Search {
         }
         let known = hosts
             .iter()
-            .flat_map(|host| host.record.knowledge.foundings.values());
+            .flat_map(|host| host.record.replicated_state.initial_configs.values());
         let initial_configs: HashMap<ClusterId, InitialConfig> = known
-            .map(|known| (known.id(), known.founding().clone()))
+            .map(|known| (known.id(), known.initial_config().clone()))
             .collect();
         let has_begun = |initial_config: &InitialConfig| {
             hosts
@@ -309,12 +316,12 @@ fn explore(knows: &[usize], mutant: Option<Mutant>) -> (usize, Option<String>) {
     let agreed = InitialConfig::new(&name(), ballot, (0..3).map(founder).collect(), None);
     let mut start = [0; AGENTS];
     for (agent, number) in start.iter_mut().enumerate() {
-        let mut record = BootstrapRecord::blank(key(agent))
+        let mut record = BootstrapRecord::empty(key(agent))
             .with_cluster_name(&name(), DirectiveScope::Everywhere);
         if knows.contains(&agent) {
             record
-                .knowledge
-                .foundings
+                .replicated_state
+                .initial_configs
                 .insert(agreed.id(), certify(&agreed));
         }
         *number = search.hosts.intern(Host {

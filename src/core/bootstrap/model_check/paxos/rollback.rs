@@ -73,8 +73,8 @@ impl Model {
         let mut node = Node::start(
             config(0),
             BootstrapRecord {
-                knowledge: state,
-                ..BootstrapRecord::blank(key(0))
+                replicated_state: state,
+                ..BootstrapRecord::empty(key(0))
             },
         );
         node.machine
@@ -94,7 +94,7 @@ impl Model {
         });
         let peers = remembered
             .iter()
-            .map(|count| history[*count].knowledge.clone())
+            .map(|count| history[*count].replicated_state.clone())
             .collect();
         let has_witness = remembered.iter().any(|count| *count > 0);
         Self {
@@ -194,7 +194,7 @@ impl Model {
                 let mut knows = state.peers[peer - 1].clone();
                 if self.mutant == Some(Mutant::IgnoresReportWithReusedNumber) {
                     knows.reports.retain(|_, report| {
-                        report.number > node.disk.knowledge.last_report_number(id(0))
+                        report.number > node.disk.replicated_state.last_report_number(id(0))
                     });
                 }
                 state.answered.insert(peer);
@@ -203,14 +203,14 @@ impl Model {
             Step::ReplayedAnswer => {
                 node.receive(
                     1,
-                    &self.snapshot.knowledge,
+                    &self.snapshot.replicated_state,
                     self.mutant == Some(Mutant::CountsReplayedAnswer),
                 );
             }
             Step::PeersSync => {
                 for (peer, knows) in (1..).zip(&mut state.peers) {
                     knows.merge(
-                        &node.disk.knowledge,
+                        &node.disk.replicated_state,
                         &name(),
                         id(peer),
                         DirectiveScope::Everywhere,

@@ -175,7 +175,7 @@ impl ElectorateModel {
         let servers: [u16; SERVERS] = std::array::from_fn(|server| {
             model
                 .states
-                .intern(PaxosInstance::new(BootstrapRecord::blank(key(server))))
+                .intern(PaxosInstance::new(BootstrapRecord::empty(key(server))))
         });
         let start = World {
             servers,
@@ -455,7 +455,7 @@ impl ElectorateModel {
                 if done {
                     let concludes = after
                         .replicated_state()
-                        .foundings
+                        .initial_configs
                         .values()
                         .next()
                         .map(|chosen| config_code(chosen));

@@ -111,7 +111,7 @@ fn search(numbers_anew: bool) -> (usize, Option<World>) {
     let certificates = [(sample_config().id(), certify(&sample_config()))].into();
     let mut numbers = Interner::new();
     let nothing = numbers.intern(ReplicatedState {
-        foundings: certificates,
+        initial_configs: certificates,
         ..ReplicatedState::default()
     });
     let start = World {

@@ -139,9 +139,9 @@ impl World {
             InitialConfig::new(&name(), ballot, (0..HOSTS).map(founder).collect(), None);
         let previous = initial_config.id();
         let host = |me| {
-            let mut disk = BootstrapRecord::blank(key(me));
-            disk.knowledge
-                .foundings
+            let mut disk = BootstrapRecord::empty(key(me));
+            disk.replicated_state
+                .initial_configs
                 .insert(previous, certify(&initial_config));
             let server = Server {
                 process: Process::Running,
@@ -253,7 +253,7 @@ impl World {
             world
                 .hosts
                 .iter()
-                .map(|host| (host.agent.knowledge(), host.server.process))
+                .map(|host| (host.agent.replicated_state(), host.server.process))
                 .collect()
         };
         self.deliver_all(|_| true)?;
@@ -356,11 +356,13 @@ impl World {
     fn server_report(&self, me: usize) -> ServerReport {
         let Host { agent, server, .. } = &self.hosts[me];
         let derived = self.derived_id(me);
-        let cluster_id = agent.cluster().and_then(|cluster| match cluster.founding {
-            Some(_) if server.identity == BOOTSTRAPPED => Some(cluster.id),
-            Some(_) => Some(derived),
-            None => (cluster.id == derived).then_some(derived),
-        });
+        let cluster_id = agent
+            .cluster()
+            .and_then(|cluster| match cluster.initial_config {
+                Some(_) if server.identity == BOOTSTRAPPED => Some(cluster.id),
+                Some(_) => Some(derived),
+                None => (cluster.id == derived).then_some(derived),
+            });
         let starts = match self.mutant {
             Some(Mutant::IgnoresLogIndex) => None,
             Some(Mutant::TakesRestoreForBackup) => Some(server.index + 1),
@@ -424,7 +426,7 @@ impl World {
         self.in_flight.push(InFlight {
             from,
             to,
-            state: self.hosts[from].disk.knowledge.clone(),
+            state: self.hosts[from].disk.replicated_state.clone(),
         });
     }
 
@@ -442,7 +444,7 @@ impl World {
         let number = agent.timers.state_request_nonce(id(from));
         let body = Body::Answer(Box::new(ReplicatedStateResponse {
             number,
-            knowledge: state,
+            replicated_state: state,
         }));
         agent.handle_message(
             id(from),
@@ -458,12 +460,12 @@ impl World {
     /// Writes an agent's record, sends its state if its own report has changed, and checks the safety properties.
     fn save(&mut self, me: usize) -> Result<(), Violation> {
         let Host { agent, disk, .. } = &mut self.hosts[me];
-        let before = disk.knowledge.last_report_number(id(me));
+        let before = disk.replicated_state.last_report_number(id(me));
         while let Some(unsaved) = agent.poll_save() {
             disk.clone_from(unsaved.record());
             agent.saved(unsaved, self.now);
         }
-        if disk.knowledge.last_report_number(id(me)) != before {
+        if disk.replicated_state.last_report_number(id(me)) != before {
             peers(me).for_each(|peer| self.send(me, peer));
         }
         let reasons = self.hosts[me].agent.decision().reasons();
@@ -526,7 +528,7 @@ fn start_agent(
 ) -> Bootstrap {
     let config = Config {
         entry: ServerJoinMethod::Admitted,
-        words: scope,
+        directive_scope: scope,
         ..config(me)
     };
     let mut agent = Bootstrap::new(config, disk.clone(), now, StdRng::seed_from_u64(7));

@@ -41,7 +41,7 @@ fn terms() -> FounderExpectation {
 #[test]
 fn ignores_ballot_request_not_sent_by_its_proposer() {
     let [proposer, impostor] = [1, 2];
-    let untouched = || PaxosInstance::new(BootstrapRecord::blank(key(0)));
+    let untouched = || PaxosInstance::new(BootstrapRecord::empty(key(0)));
     let ballot = Ballot {
         round: 1,
         node: id(proposer),
@@ -55,7 +55,7 @@ fn ignores_ballot_request_not_sent_by_its_proposer() {
     let accept = Accept {
         ballot,
         terms: terms(),
-        founding: initial_config.clone(),
+        initial_config: initial_config.clone(),
         counted: electorate_of(3),
     };
 
@@ -83,7 +83,7 @@ fn ignores_ballot_request_not_sent_by_its_proposer() {
 fn ballot_ends_when_proposer_exceeds_server_limit() {
     let highest_round_seen = 0;
 
-    let mut paxos = PaxosInstance::new(BootstrapRecord::blank(key(0)));
+    let mut paxos = PaxosInstance::new(BootstrapRecord::empty(key(0)));
     run_as_server_0(&mut paxos, THREE_SERVERS, |paxos, participation| {
         paxos.start_round(highest_round_seen, participation)
     })
@@ -114,7 +114,7 @@ fn promise(server: usize, ballot: Ballot) -> Body {
 /// Returns server 0 after it has started a ballot that counts `servers` participants, and that ballot.
 fn server_0_with_running_ballot(servers: usize) -> (PaxosInstance, Ballot) {
     let mut paxos = PaxosInstance::new(
-        BootstrapRecord::blank(key(0)).with_cluster_name(&name(), DirectiveScope::Everywhere),
+        BootstrapRecord::empty(key(0)).with_cluster_name(&name(), DirectiveScope::Everywhere),
     );
     let ballot = run_as_server_0(&mut paxos, servers, |paxos, participation| {
         paxos.start_round(0, participation)
@@ -153,7 +153,7 @@ fn ballot_ends_when_cluster_is_known() {
 
     paxos.learn(
         &ReplicatedState {
-            foundings: certificates,
+            initial_configs: certificates,
             ..ReplicatedState::default()
         },
         &name(),
@@ -224,7 +224,7 @@ fn ignores_promise_from_outside_electorate() {
 fn directive_gets_next_sequence_number_and_causal_history_if_it_is_about_clusters() {
     let retire_cluster = |cluster| DirectiveAction::Over([cluster; 16].into());
     let mut record =
-        BootstrapRecord::blank(key(0)).with_cluster_name(&name(), DirectiveScope::Everywhere);
+        BootstrapRecord::empty(key(0)).with_cluster_name(&name(), DirectiveScope::Everywhere);
     let peer_directive = Directive {
         said: retire_cluster(5),
         node: id(1),
@@ -234,8 +234,8 @@ fn directive_gets_next_sequence_number_and_causal_history_if_it_is_about_cluster
     };
     let peer_directive_id = peer_directive.id();
     record
-        .knowledge
-        .words
+        .replicated_state
+        .directives
         .insert(peer_directive_id, signed(1, peer_directive));
     let mut paxos = PaxosInstance::new(record);
 
@@ -243,7 +243,7 @@ fn directive_gets_next_sequence_number_and_causal_history_if_it_is_about_cluster
     paxos.issue_directive(DirectiveAction::GoneId(id(8)), Author::default());
     paxos.issue_directive(retire_cluster(7), Author::default());
 
-    let directives = paxos.replicated_state().words.values();
+    let directives = paxos.replicated_state().directives.values();
     let mut own: Vec<_> = directives
         .filter(|directive| directive.node == id(0))
         .collect();
@@ -288,7 +288,7 @@ fn restores_report_number_and_accepted_overrides_from_peers() {
         ..ReplicatedState::default()
     };
     let mut paxos = PaxosInstance::new(
-        BootstrapRecord::blank(key(0)).with_cluster_name(&name(), DirectiveScope::Everywhere),
+        BootstrapRecord::empty(key(0)).with_cluster_name(&name(), DirectiveScope::Everywhere),
     );
 
     assert!(paxos.learn(&theirs, &name(), DirectiveScope::Everywhere));

@@ -130,9 +130,9 @@ impl EncodedRecord<'_> {
         context: &mut C,
     ) -> Result<(), encode::Error<W::Error>> {
         let mut peer = Vec::new();
-        put_peer(&record.life().peer(), &mut peer);
+        put_peer(&record.generation().peer(), &mut peer);
 
-        let proof = record.life().claimed();
+        let proof = record.generation().claimed();
         let encoded = EncodedRecord {
             version: proof.stamp.version,
             bytes: record.bytes().into(),

@@ -13,7 +13,7 @@ use crate::api::{Time, directives as schema};
 /// Converts a bootstrap override, a list of founders that an operator has set by hand, to its API form. The override is
 /// complete once every founder has accepted it.
 pub(crate) fn to_api_override(proposal: &OverrideProposal) -> schema::OverrideDirective {
-    let initial_config = &proposal.founding;
+    let initial_config = &proposal.initial_config;
 
     let mut missing = Vec::new();
     for founder in initial_config.founders().iter() {

@@ -26,8 +26,8 @@ impl DataCopy {
             let own_cluster = bootstrap.cluster.as_ref().map(|cluster| cluster.id);
             // `holders` has the agents whose servers hold data of this agent's cluster.
             let is_holder = bootstrap.holders.values().any(|holder| *holder == node);
-            let holds_own_data = is_holder && agent.founding.cluster_id == own_cluster;
-            holds_own_data || agent.founding.attestation == Attestation::Blank
+            let holds_own_data = is_holder && agent.bootstrap.cluster_id == own_cluster;
+            holds_own_data || agent.bootstrap.attestation == Attestation::Empty
         });
 
         // This agent's position counts too. If it has diverged, the cluster that it sees is the side left behind.

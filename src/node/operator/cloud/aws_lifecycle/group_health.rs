@@ -322,6 +322,6 @@ fn fails_to_rejoin(agent: &Member, history: &History) -> bool {
     };
 
     let is_waiting =
-        agent.founding.attestation == Attestation::Blank && cause != RepairCause::NotReady;
+        agent.bootstrap.attestation == Attestation::Empty && cause != RepairCause::NotReady;
     agent.status.is_active() && !cause.is_layout_change() && !is_waiting
 }

@@ -135,7 +135,7 @@ fn is_bootstrapped(snapshot: &Snapshot) -> bool {
         .founding
         .cluster
         .as_ref()
-        .is_some_and(|cluster| cluster.founding.is_some())
+        .is_some_and(|cluster| cluster.initial_config.is_some())
 }
 
 /// Gives the responding server its agent's address, if it is queried on this host and nothing else can identify it:

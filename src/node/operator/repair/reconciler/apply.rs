@@ -135,7 +135,7 @@ impl ChangeApplier {
             return Ok(());
         };
         self.handle
-            .council(MembershipRpcCommand::Tell(vec![status]))
+            .membership_rpc(MembershipRpcCommand::Tell(vec![status]))
             .await
     }
 
@@ -278,7 +278,7 @@ impl ChangeApplier {
             self.refusals.clear();
         } else if request.is_none() {
             self.handle
-                .council(MembershipRpcCommand::Tell(plan.statuses))
+                .membership_rpc(MembershipRpcCommand::Tell(plan.statuses))
                 .await?;
 
             let started = now();
@@ -635,7 +635,7 @@ impl ChangeApplier {
             members: Vec::new(),
         };
         self.handle
-            .council(MembershipRpcCommand::Tell(vec![(joiner.node, status)]))
+            .membership_rpc(MembershipRpcCommand::Tell(vec![(joiner.node, status)]))
             .await
     }
 }

@@ -117,7 +117,7 @@ impl Verifier<'_> {
         let mut missing = Vec::new();
         for agent in self.snapshot.membership.active() {
             let is_running_voter =
-                cluster.has_voter(agent.id) && agent.founding.server_up == Some(true);
+                cluster.has_voter(agent.id) && agent.bootstrap.server_up == Some(true);
             if is_running_voter && !self.lists_server_of(agent) {
                 missing.push(agent.name.as_str());
             }

@@ -170,7 +170,7 @@ fn non_voter_down_ends_once_its_server_responds() {
     voters.as_mut().unwrap().voters.pop();
 
     for (is_up, expected) in [(false, vec!["non_voter_down"]), (true, vec![])] {
-        let summary = &mut metadata(&mut snapshot, 3).founding;
+        let summary = &mut metadata(&mut snapshot, 3).bootstrap;
         summary.attestation = Attestation::HoldsData;
         summary.server_up = Some(is_up);
 
@@ -250,7 +250,7 @@ fn cluster() -> Snapshot {
     };
     Arc::make_mut(&mut snapshot.founding).cluster = Some(Cluster {
         id: "62561a31-11e1-d629-f1b5-a5b7a7bc0a3b".parse().unwrap(),
-        founding: None,
+        initial_config: None,
         voters: (1..=3).map(voter).collect(),
         config_index: 1,
         established: true,

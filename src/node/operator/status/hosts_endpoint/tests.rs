@@ -63,7 +63,7 @@ fn member_without_a_vote_is_described_by_gossip() {
             "alive, server down",
         ),
         (
-            with_stopped_server(Attestation::Blank),
+            with_stopped_server(Attestation::Empty),
             HostHealth::Ok,
             "alive, server not started",
         ),
@@ -234,7 +234,7 @@ fn cluster(voters: &[u8]) -> Cluster {
     };
     Cluster {
         id: "62561a31-11e1-d629-f1b5-a5b7a7bc0a3b".parse().unwrap(),
-        founding: None,
+        initial_config: None,
         voters: voters.iter().map(voter).collect(),
         config_index: 1,
         established: true,
@@ -270,7 +270,7 @@ fn tagged(mut member: Member, key: &str, value: &str) -> Member {
 
 fn with_stopped_server(attestation: Attestation) -> Member {
     let mut member = member(2);
-    let summary = &mut Arc::make_mut(&mut member.metadata).founding;
+    let summary = &mut Arc::make_mut(&mut member.metadata).bootstrap;
     summary.server_up = Some(false);
     summary.attestation = attestation;
     member

@@ -35,16 +35,16 @@ pub(super) fn host_of(number: u16, address: &str, snapshot: &Snapshot) -> Option
 
 /// A server lists a founder at its first address until it restarts, even if that founder has moved.
 fn was_founded_at(cluster: &Cluster, number: u16, address: &str) -> bool {
-    let Some(founding) = &cluster.founding else {
+    let Some(initial_config) = &cluster.initial_config else {
         return false;
     };
-    let mut founders = (1..).zip(founding.founders());
+    let mut founders = (1..).zip(initial_config.founders());
     founders.any(|(ordinal, founder)| number == ordinal && has(&founder.endpoints, address))
 }
 
 fn is_waiting(agent: &Member, cluster: &Cluster) -> bool {
     agent.role == Role::Server
-        && agent.founding.attestation == Attestation::Blank
+        && agent.bootstrap.attestation == Attestation::Empty
         && !cluster.has_voter(agent.id)
 }
 

@@ -51,7 +51,7 @@ impl Case {
             listening: vec![],
         };
         (1..=3).fold(case, |case, node| {
-            case.edit(node, |it| it.founding.server_up = Some(true))
+            case.edit(node, |it| it.bootstrap.server_up = Some(true))
         })
     }
 
@@ -75,7 +75,7 @@ impl Case {
         Arc::make_mut(self.snapshot.server.as_mut().unwrap()).answers &= !nodes.contains(&1);
         let case = (1..=3).fold(self, |case, node| case.tag(node, "chronik.position", "7"));
         nodes.iter().fold(case, |case, node| {
-            case.edit(*node, |it| it.founding.server_up = Some(false))
+            case.edit(*node, |it| it.bootstrap.server_up = Some(false))
         })
     }
 
@@ -93,7 +93,7 @@ impl Case {
             ..self.stopped(nodes)
         };
         nodes.iter().fold(case, |case, node| {
-            case.edit(*node, |it| it.founding.attestation = Attestation::Blank)
+            case.edit(*node, |it| it.bootstrap.attestation = Attestation::Empty)
                 .tag(*node, "chronik.position", "no_data")
         })
     }
@@ -157,7 +157,7 @@ impl Case {
         (newcomer.id, newcomer.addr) = (fixture::id(4), "10.0.0.4:7946".parse().unwrap());
         members.insert(newcomer.id, newcomer);
         self.edit(4, |it| {
-            (it.name, it.founding.attestation) = ("node-4".parse().unwrap(), Attestation::Blank)
+            (it.name, it.bootstrap.attestation) = ("node-4".parse().unwrap(), Attestation::Empty)
         })
     }
 
