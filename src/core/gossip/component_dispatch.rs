@@ -1058,8 +1058,9 @@ impl GossipComponents {
     ///
     /// A member has most records already. In a large cluster, it is only sent the list, and a sync follows.
     fn state_to_send(&self, to: SocketAddr, purpose: DialPurpose) -> EncodedState {
-        // An outdated agent would merge the state, and list this node. Its reply still shows when it has been upgraded.
-        if self.joining.is_incompatible(to) {
+        // An outdated agent would merge the state, and list this node. It answers an anonymous one with its own,
+        // which shows when it has been upgraded.
+        if self.joining.is_outdated(to) {
             return EncodedState::identity_query(self.swim.me().addr());
         }
 

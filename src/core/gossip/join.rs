@@ -289,11 +289,11 @@ impl JoinState {
             .accept(addr, self.source_of(addr), id, context)
     }
 
-    /// Returns true if the agent at `addr` has shown that it is incompatible.
-    pub(super) fn is_incompatible(&self, addr: SocketAddr) -> bool {
+    /// Returns true if the agent at `addr` has shown that it is too old.
+    pub(super) fn is_outdated(&self, addr: SocketAddr) -> bool {
         self.protocol_checks
             .incompatible()
-            .any(|(known, _)| known == addr)
+            .any(|known| known == (addr, PeerProtocolMismatch::Older))
     }
 
     /// Records that a connection to `addr` has reached this node.

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use super::{
     Gossip,
-    inter_component_action::{Action, Dissemination},
+    inter_component_action::Dissemination,
     tests::{exchange_all, machine, start},
 };
 use crate::bootstrap::incompatible_peers::PeerProtocolMismatch::{self, Newer, Older};
@@ -73,6 +73,7 @@ fn outdated_seed_gets_no_second_state_and_joins_once_it_is_upgraded() {
     local.join(vec![addr], now);
     exchange_all(&mut local, &mut restarted, now);
     assert!(restarted.member(local.me().id).is_none());
+    assert_eq!(mismatches(&mut local, now), [Older]);
 
     let mut upgraded = agent_of("0.9.0", now);
     local.join(vec![addr], now);
@@ -103,7 +104,6 @@ fn relayed_outdated_member_is_not_listed_and_gets_no_message_through() {
     assert!(!local.membership().members.contains_key(&id));
     assert_eq!(mismatches(&mut local, now), [Older]);
 
-    outdated.run_actions([Action::exchange(local.me().addr())], now);
     outdated.set_seeds([local.me().addr()], now);
     exchange_all(&mut outdated, &mut local, now);
     assert!(mismatches(&mut outdated, now).contains(&Newer));

@@ -133,10 +133,6 @@ fn coverage_table() -> Vec<(&'static str, MessageCoverage)> {
         ),
         ("the voters have not changed, because", succeeded()),
         (
-            "declined an agent of release 0.4.0",
-            Test("reinstalled_seed_accepts_an_older_agent_depending_on_its_other_seeds"),
-        ),
-        (
             "run `chronik-agent config reload` to reload",
             Test("invalid_config_file_changes_nothing"),
         ),

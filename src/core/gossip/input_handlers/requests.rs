@@ -101,7 +101,7 @@ impl Gossip {
                 let reply = self
                     .parts
                     .anti_entropy
-                    .answer_digest(digest, &buckets, failed, &context);
+                    .answer_digest(from, digest, &buckets, failed, &context);
                 if matches!(reply, Reply::Differ(..)) {
                     self.parts.link.expect_follow_up();
                 }

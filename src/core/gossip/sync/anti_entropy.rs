@@ -6,8 +6,8 @@ use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 use rand::{rngs::StdRng, seq::IndexedRandom as _};
 
 use super::{
-    announcement_pacer::AnnouncementPacer, buckets::Buckets, probe_digest::DigestComparison,
-    relay::RecordRelay,
+    announcement_pacer::AnnouncementPacer, buckets::Buckets,
+    lasting_differences::LastingDifferences, probe_digest::DigestComparison, relay::RecordRelay,
 };
 use crate::{
     gossip::{
@@ -59,6 +59,7 @@ pub(crate) struct AntiEntropy {
     comparison: DigestComparison,
     relay: RecordRelay,
     pacer: AnnouncementPacer,
+    lasting_differences: LastingDifferences,
     /// The peer of a sync that takes several exchanges, and the hashes of the entries still to be requested from it.
     pending_sync: Option<(SocketAddr, Vec<EntryHash>)>,
 }
@@ -123,6 +124,7 @@ impl AntiEntropy {
             comparison: DigestComparison::default(),
             relay: RecordRelay::default(),
             pacer: AnnouncementPacer::default(),
+            lasting_differences: LastingDifferences::default(),
             pending_sync: None,
         }
     }
@@ -139,9 +141,11 @@ impl AntiEntropy {
         &mut self.pacer
     }
 
-    /// Answers a peer's digest: either confirms that the states match or returns the hashes in the differing buckets.
+    /// Answers a peer's digest: either confirms that the states match or returns the hashes in the differing buckets. A
+    /// lasting difference in the departed members mostly counts as a match.
     pub(crate) fn answer_digest(
-        &self,
+        &mut self,
+        from: SocketAddr,
         theirs: EntryHash,
         their_buckets: &[u8],
         their_failed: Option<EntryHash>,
@@ -152,6 +156,17 @@ impl AntiEntropy {
         let failed_difference = their_failed.map_or(0, |theirs| theirs ^ members.failed_digest());
         if difference == 0 && failed_difference == 0 {
             return Reply::Same;
+        }
+
+        if members.is_selective() {
+            let period = context.timing.compare_period;
+            let both = difference ^ failed_difference.rotate_left(1);
+            let is_due = self
+                .lasting_differences
+                .try_report(from.ip(), both, period, context.now);
+            if !is_due {
+                return Reply::Same;
+            }
         }
 
         let buckets = if difference == 0 {
