@@ -800,6 +800,11 @@ impl Bootstrap {
         })
     }
 
+    /// Returns the address of an agent that has answered, but whose release is too old or too new to be a member.
+    pub(crate) fn incompatible_peer(&self) -> Option<SocketAddr> {
+        self.inputs.protocols().incompatible.keys().next().copied()
+    }
+
     /// Returns true if any server has reported that it has data of a cluster, or runs in one.
     pub(crate) fn has_had_server(&self) -> bool {
         let mut reports = self.paxos.replicated_state().reports.values();

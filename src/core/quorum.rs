@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    bootstrap::{Attestation, Cluster, Conflict, Decision, Reason, Status, Voter},
+    bootstrap::{Attestation, Cluster, Conflict, Decision, Reason, Status, Voter, WaitCause},
     membership::{Member, MemberStatus, Membership, held_back::HeldBack},
     node::{NodeId, Role},
 };
@@ -208,6 +208,13 @@ impl Quorum {
             let reason = "this agent was paused or cannot reach enough peers: its view of the \
                           cluster is stale";
             quorum.reasons.push(reason.to_owned());
+        }
+
+        if !quorum.missing.is_empty() {
+            let remarks = bootstrap.remarks.iter();
+            let refusals =
+                remarks.filter(|reason| reason.wait_cause() == Some(WaitCause::PEER_REFUSED));
+            quorum.reasons.extend(refusals.map(ToString::to_string));
         }
 
         // If the servers report different voter lists under the same version, it is unknown whose majority counts.

@@ -342,6 +342,9 @@ impl Succession {
         if policy.is_still_joining(now) {
             return Err(RenewalRefused::Starting);
         }
+        if let Some(addr) = view.bootstrap.incompatible_peer() {
+            return Err(RenewalRefused::IncompatiblePeer(addr));
+        }
         let may_run = |voter: &NodeId| {
             let answers = policy.is_live(voter) && !silent.contains(voter);
             answers || departures::is_listed_as_running(*voter, &policy, &self.hosts, view)

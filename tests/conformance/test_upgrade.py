@@ -181,6 +181,32 @@ def test_release_before_the_last_is_refused_and_no_second_cluster_forms(new_clus
 
 
 @pytest.mark.nightly
+def test_host_that_skips_a_release_cannot_start_a_second_quorum(new_cluster):
+    cluster = new_cluster("etcd")
+    hosts = [cluster.add_host() for _ in range(3)]
+    seeds = ",".join(host.ip for host in hosts)
+    for host in hosts:
+        host.install_agent(released_agent(REFUSED_RELEASE))
+        host.commands["agent"] = f"chronik-agent --bootstrap-expect 3 --join {seeds}"
+        host.start("agent")
+    eventually(
+        lambda: all(
+            host.api("/v1/quorum")["voters_alive"] == 3 and host.api("/v1/quorum")["has_quorum"] for host in hosts
+        )
+    )
+
+    skipping = hosts[0]
+    skipping.stop("agent")
+    skipping.install_agent(AGENT)
+    skipping.start("agent")
+
+    eventually(lambda: "incompatible agent has answered" in skipping.run("chronik-agent voters renew --yes").text)
+    assert not skipping.api("/v1/quorum")["has_quorum"]
+    assert "to 0.9.0 first" in " ".join(skipping.api("/v1/quorum")["reasons"])
+    assert skipping.api("/v1/status")["problems"][0]["cause"] == "incompatible_peer"
+
+
+@pytest.mark.nightly
 @pytest.mark.skipif("RELEASE" not in os.environ, reason="writes a fixture; needs RELEASE")
 def test_record_store(new_cluster):
     """Records the store of a cluster that has been recovered once."""

@@ -23,7 +23,7 @@ impl PeerProtocolMismatch {
     /// Returns the action that makes the two agents compatible.
     pub(crate) fn remedy(self) -> &'static str {
         match self {
-            Self::Older => "upgrade that agent to 0.9.0 first",
+            Self::Older => "upgrade every such agent to 0.9.0 first",
             Self::Newer => "upgrade this agent",
         }
     }

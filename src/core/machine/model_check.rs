@@ -416,7 +416,7 @@ fn wait_reason_names_incompatible_peer_until_upgraded() {
             .map(ToString::to_string)
             .collect();
         let expected = "incompatible agent at 10.0.0.2:7946 (a release before 0.9.0); it may belong to a running cluster, so no \
-                        cluster is bootstrapped: upgrade that agent to 0.9.0 first; if that peer is gone or unrelated, remove it from the \
+                        cluster is bootstrapped: upgrade every such agent to 0.9.0 first; if that peer is gone or unrelated, remove it from the \
                         seeds or run `chronik-agent bootstrap vouch --gone ADDR` (on every waiting agent if there is no gossip key)";
         assert_eq!(reasons, [expected], "gossip key: {has_gossip_key}");
 

@@ -8,6 +8,7 @@
 
 use std::{
     collections::BTreeSet,
+    net::SocketAddr,
     time::{Duration, Instant},
 };
 
@@ -48,6 +49,11 @@ pub enum RenewalRefused {
          restore the network or their agents, or stop their instances, and retry"
     )]
     StillRunning,
+    #[error(
+        "an incompatible agent has answered at {0}, and may still have a quorum: upgrade it as \
+         `chronik-agent status` says; if it is gone, restart this agent and retry"
+    )]
+    IncompatiblePeer(SocketAddr),
     #[error("no live host can take a seat: start one with --bootstrap-expect {0}")]
     NoHosts(usize),
 }

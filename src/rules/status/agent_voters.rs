@@ -332,7 +332,9 @@ fn renew_unless_refused(situation: &Situation<'_>, condition: &str) -> Option<Ad
         }
         RenewalRefused::Untrusted => "check the status on another host".to_owned(),
         RenewalRefused::Starting => "check the status again in ten seconds".to_owned(),
-        RenewalRefused::NoCluster | RenewalRefused::ListedByServer => return None,
+        RenewalRefused::NoCluster
+        | RenewalRefused::ListedByServer
+        | RenewalRefused::IncompatiblePeer(_) => return None,
     };
     Some(Advice::Text(format!("{condition}, {step}")))
 }

@@ -211,10 +211,12 @@ fn reason_problem(situation: &Situation<'_>, reason: &Reason) -> Option<Problem>
     // problem's advice must then come before that for the lost quorum.
     let may_follow_restore = matches!(reason, Reason::ServerDisagrees { .. })
         || cause == Some(WaitCause::SNAPSHOT_RESTORED);
+    // A refused agent looks like one that is down, so the advice for that would mislead.
+    let is_peer_refused = cause == Some(WaitCause::PEER_REFUSED);
     let problem = Problem {
         cause: cause.map(|cause| Code::named(cause.code)),
         degrades: degrades(reason),
-        is_first: may_follow_restore && situation.phase == Phase::NoQuorum,
+        is_first: is_peer_refused || (may_follow_restore && situation.phase == Phase::NoQuorum),
         ..Problem::new(code, Some(&situation.own_name), reason.sentence())
     };
     Some(problem.with(advice_for_reason(situation, reason, cause)))

@@ -20,7 +20,7 @@ impl WaitCause {
         sentence: "incompatible agent at {}; it may belong to a running cluster, so no cluster is bootstrapped",
     };
     /// Only a warning, for an agent that already has a cluster.
-    pub(crate) const PEER_REFUSED: Self = Self {
+    pub const PEER_REFUSED: Self = Self {
         sentence: "incompatible agent at {}, which counts as down here",
         ..Self::INCOMPATIBLE_PEER
     };
