@@ -159,25 +159,31 @@ def test_released_store_is_restored(new_cluster, store):
 @pytest.mark.parametrize("caller", ["old", "new"])
 def test_release_before_the_last_is_refused_and_no_second_cluster_forms(new_cluster, caller):
     cluster = new_cluster("etcd")
-    old, new = cluster.add_host(), cluster.add_host()
-    old.install_agent(released_agent(REFUSED_RELEASE))
-    source, target = (old, new) if caller == "old" else (new, old)
-    source.commands["agent"] = f"chronik-agent --bootstrap-expect 1 --join {target.ip}"
-    target.commands["agent"] = "chronik-agent --bootstrap-expect 3"
-    target.start("agent")
-    eventually(lambda: target.api("/v1/self"))
-    source.start("agent")
+    seed, *callers = hosts = [cluster.add_host() for _ in range(3)]
+    old, new = (callers, [seed]) if caller == "old" else ([seed], callers)
+    for host in old:
+        host.install_agent(released_agent(REFUSED_RELEASE))
+    seed.commands["agent"] = "chronik-agent --bootstrap-expect 1"
+    seed.start("agent")
+    cluster_id = eventually(lambda: seed.decision()["cluster_id"] or False)
+    for host in callers:
+        host.commands["agent"] = f"chronik-agent --bootstrap-expect 2 --join {','.join(it.ip for it in hosts)}"
+        host.start("agent")
 
-    eventually(lambda: "to 0.9.0 first" in new.run("chronik-agent status").text)
-    eventually(lambda: "incompatible agent" in source.run("chronik-agent status").text)
-    consistently(lambda: source.decision()["decision"] == "wait", 20)
-    assert [member["name"] for member in new.api("/v1/members")["members"]] == [new.name]
+    eventually(lambda: "to 0.9.0 first" in new[0].run("chronik-agent status").text)
+    eventually(lambda: "incompatible agent" in callers[0].run("chronik-agent status").text)
+    consistently(lambda: all(host.decision()["decision"] == "wait" for host in callers), 20)
+    assert {member["name"] for member in new[0].api("/v1/members?status=alive")["members"]} == {
+        host.name for host in new
+    }
 
-    old.stop("agent")
-    old.install_agent(released_agent())
-    old.start("agent")
-    eventually(lambda: len(new.api("/v1/members?status=alive")["members"]) == 2)
-    eventually(lambda: "incompatible" not in new.run("chronik-agent status").text)
+    for host in old:
+        host.stop("agent")
+    for host in old:
+        host.install_agent(released_agent())
+        host.start("agent")
+    eventually(lambda: all(host.decision()["cluster_id"] == cluster_id for host in hosts))
+    eventually(lambda: "incompatible" not in new[0].run("chronik-agent status").text)
 
 
 @pytest.mark.nightly
