@@ -843,14 +843,39 @@ impl Bootstrap {
     }
 
     /// Records that the local server has been given its peers, and may start with them at any time.
-    pub(crate) fn record_peers_given(&mut self, cluster_id: ClusterId, now: Instant) {
+    pub(crate) fn record_peers_given(&mut self, cluster_id: ClusterId, create: bool, now: Instant) {
         let history = self.paxos.record().start_history(cluster_id);
         let server = self.inputs.server();
-        if history.is_none_or(|history| history.server_use(server) == ServerUse::Unused) {
+        let is_news = history.is_none_or(|history| {
+            history.told == BootstrapRecipient::Nobody
+                || history.server_use(server) == ServerUse::Unused
+                || history.is_about_to_create() != create
+        });
+        if is_news {
             self.paxos
-                .update_start_history(cluster_id, StartHistory::record_peers_given);
+                .update_start_history(cluster_id, |history| history.record_peers_given(create));
             self.finish_input(now);
         }
+    }
+
+    /// Returns the stored report of a server that starts from its peers. Such a server reports only when it starts.
+    pub(crate) fn stored_report(&self) -> Option<ServerReport> {
+        let record = self.paxos.record();
+        let claim = record.own_data_claim()?;
+        let history = record.start_history(claim.cluster_id)?;
+
+        history.has_run_from_peers().then(|| ServerReport {
+            has_state: true,
+            cluster_id: Some(claim.cluster_id),
+            once: true,
+            ..ServerReport::blank(claim.server_id.clone())
+        })
+    }
+
+    /// Returns true if the local server was last told to create its cluster, and has not reported data since.
+    pub(crate) fn is_about_to_create(&self) -> bool {
+        let history = self.paxos.record().notes.as_ref();
+        history.is_some_and(StartHistory::is_about_to_create)
     }
 
     /// Returns true if the saved record shows that the local server may have started in this cluster.

@@ -43,8 +43,9 @@ pub use self::{
 };
 use crate::{
     bootstrap::{
-        self, Author, Bootstrap, Certificate, Cluster, Decision, ForgetRefused, LastNodeGeneration,
-        NodeRecord, Outgoing, Reason, Server, ServerId, ServerReport, Status, UntrustedRecord,
+        self, Attestation, Author, Bootstrap, Certificate, Cluster, Decision, ForgetRefused,
+        LastNodeGeneration, NodeRecord, Outgoing, Reason, Server, ServerId, ServerReport, Status,
+        UntrustedRecord,
     },
     counters::Counters,
     discovery::{self, Discovery, ProviderSeeds},
@@ -692,6 +693,17 @@ impl Machine {
         now: Instant,
     ) {
         self.voters.succession.start(participation, stored, seed);
+
+        let has_own_state = matches!(
+            participation,
+            Participation::Voter | Participation::Successor
+        ) && self.bootstrap.fault().is_none();
+        if has_own_state
+            && self.bootstrap.attestation() == Attestation::Silent
+            && let Some(report) = self.bootstrap.stored_report()
+        {
+            self.server_attests(report, now);
+        }
         self.refresh_tracker.mark_outdated();
         self.finish_input(now);
     }

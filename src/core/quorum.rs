@@ -154,6 +154,18 @@ impl Quorum {
         self.status == QuorumStatus::Quorate
     }
 
+    /// Ends a quorum that rests on new agents beside the voters' data. They have no vote in a ballot, so the list that
+    /// they would complete may be outdated.
+    pub(crate) fn discount_heirs(&mut self) {
+        if self.status == QuorumStatus::Quorate {
+            self.status = QuorumStatus::Lost;
+            self.reasons.push(
+                "most voters are down or have new agents, which count only once they have a seat"
+                    .to_owned(),
+            );
+        }
+    }
+
     /// Returns the ids of the voters that appear in the membership view, whether alive or not.
     pub fn known_voters(membership: &Membership, bootstrap: &Status) -> Vec<NodeId> {
         let voters = bootstrap.cluster.iter().flat_map(|cluster| &cluster.voters);

@@ -12,6 +12,7 @@
 //! - `seats` orders and numbers the voters, `creator` chooses the host that creates the server's cluster, and `peers`
 //!   applies both to one node's view.
 //! - `renewal` starts a new list without a live majority, from the inventories that `operator/cloud/inventory` takes.
+//!   `restart` does so on an operator's word, or if only the agents' state was lost.
 //! - `voter_hosts` remembers the current voters' instances for that, and nothing about earlier ones.
 //! - `abandoned` deletes the initial configuration of a cluster that has ended with its hosts.
 //! - `model_check` shows that one list is chosen for each change, and that no partition has two quorums, even across a
@@ -33,6 +34,7 @@ mod peers;
 mod policy;
 mod renewal;
 mod report;
+mod restart;
 mod schedule;
 mod seats;
 mod view;
@@ -214,10 +216,12 @@ impl Succession {
         let Some(list) = self.consensus().map(Consensus::list) else {
             return false;
         };
+        let policy = self.policy(list, view);
         self.intent.is_eager()
             && self.may_vote(view)
             && list.voters.contains(&self.me)
-            && self.policy(list, view).can_relieve()
+            && !policy.is_full(&self.me)
+            && policy.can_relieve()
     }
 
     /// Returns the voters of `cluster` in the order of their seats, each with its ordinal, if they have changed since
@@ -253,6 +257,12 @@ impl Succession {
     pub(crate) fn has_creator(&self) -> bool {
         let seats = self.consensus().and_then(Consensus::seats);
         seats.is_some_and(|seats| seats.creation.creator.is_some())
+    }
+
+    /// Returns true if this node is the creator, and a live majority would know of another.
+    pub(crate) fn is_confirmed_creator(&self, view: &SuccessionView<'_>) -> bool {
+        self.seating(view)
+            .is_some_and(|seating| seating.is_confirmed_creator())
     }
 
     /// Returns the answer to a request for the peers.
@@ -310,15 +320,31 @@ impl Succession {
         let Some(voters) = self.plan_restart(silent, view, now)? else {
             return Ok(false);
         };
-        let Some((_, consensus)) = &mut self.current else {
-            return Err(RenewalRefused::NoCluster);
-        };
-        let messages = consensus.restart(voters);
+        self.start_list(voters, restart::UNSEEN_ORDINALS, view);
+        Ok(true)
+    }
 
-        self.carry_seats_over(view);
+    /// Starts a new list if the agents that lack a majority have been replaced by new ones beside the same data.
+    fn seat_heirs(&mut self, view: &SuccessionView<'_>) {
+        if self.may_vote(view)
+            && let Some(voters) = self
+                .seating(view)
+                .and_then(|seating| seating.holders_and_heirs())
+        {
+            tracing::warn!("most voters have new agents, so their hosts start a new list");
+            self.start_list(voters, 0, view);
+        }
+    }
+
+    fn start_list(&mut self, voters: Voters, unseen_ordinals: u32, view: &SuccessionView<'_>) {
+        let Some((_, consensus)) = &mut self.current else {
+            return;
+        };
+
+        let messages = consensus.restart(voters);
+        self.carry_seats_over(unseen_ordinals, view);
         self.on_new_list(view.membership);
         self.hold(messages);
-        Ok(true)
     }
 
     /// Returns the voters that [`Self::restart_list`] would choose, or `None` if most of the present ones are alive.
@@ -331,8 +357,9 @@ impl Succession {
         if view.is_listed_by_server {
             return Err(RenewalRefused::ListedByServer);
         }
-        let list = self.consensus().ok_or(RenewalRefused::NoCluster)?.list();
-        let policy = self.policy(list, view);
+        let seating = self.seating(view).ok_or(RenewalRefused::NoCluster)?;
+        let policy = seating.policy;
+        let list = policy.list;
         if list.has_majority(|voter| policy.is_live(voter) && !silent.contains(voter)) {
             return Ok(None);
         }
@@ -342,16 +369,7 @@ impl Succession {
         if policy.is_still_joining(now) {
             return Err(RenewalRefused::Starting);
         }
-        if let Some(addr) = view.bootstrap.incompatible_peer() {
-            return Err(RenewalRefused::IncompatiblePeer(addr));
-        }
-        let may_run = |voter: &NodeId| {
-            let answers = policy.is_live(voter) && !silent.contains(voter);
-            answers || departures::is_listed_as_running(*voter, &policy, &self.hosts, view)
-        };
-        if list.has_majority(may_run) {
-            return Err(RenewalRefused::StillRunning);
-        }
+        seating.check_restart(silent)?;
 
         let voters = policy.remaining_hosts(silent);
         if voters.is_empty() {
@@ -455,6 +473,10 @@ impl Succession {
             .and_then(|seating| seating.missing_creator());
 
         for voter in list.voters.iter().filter(|voter| !policy.is_live(voter)) {
+            if policy.is_full(voter) {
+                report.missing_with_data.insert(*voter);
+            }
+            report.may_miss_last_copy |= policy.may_have_last_copy(voter);
             if let Some(instance) = self.hosts.instance_of(voter) {
                 report.missing_instances.insert(*voter, instance.to_owned());
             }
@@ -523,6 +545,7 @@ impl Succession {
             }
         }
         self.derive_missing_seats(view);
+        self.seat_heirs(view);
 
         if let Some((from, message)) = self.deferred.take() {
             self.process(from, message, view, now);
@@ -643,7 +666,7 @@ impl Succession {
 
         let list = consensus.list().clone();
         if list.index != old_index {
-            self.carry_seats_over(view);
+            self.carry_seats_over(0, view);
         }
         if list.voters != old_voters {
             tracing::warn!("most voters are terminated, so the remaining hosts start a new list");
@@ -766,6 +789,8 @@ impl Succession {
             list,
             target_size: target_size(list, view.cluster, view.membership),
             membership: view.membership,
+            bootstrap: view.bootstrap,
+            cluster_id: view.cluster.id,
             started: self.started,
         }
     }
@@ -808,8 +833,10 @@ impl Succession {
     }
 
     /// Gives seats to the list that this node has just closed or restarted.
-    fn carry_seats_over(&mut self, view: &SuccessionView<'_>) {
-        if let Some(seats) = self.seating(view).map(|seating| seating.after_loss())
+    fn carry_seats_over(&mut self, unseen_ordinals: u32, view: &SuccessionView<'_>) {
+        if let Some(seats) = self
+            .seating(view)
+            .map(|seating| seating.after_loss(unseen_ordinals))
             && let Some((_, consensus)) = &mut self.current
         {
             consensus.set_seats(seats);
@@ -1095,11 +1122,11 @@ impl Succession {
         if self.intent.is_stopping || !self.may_vote(view) || !policy.has_live_majority() {
             return None;
         }
-        if let Some(proposal) = self.intent.proposal(self.me, &policy, now) {
+        let seating = self.seating(view)?;
+        if let Some(proposal) = self.intent.proposal(self.me, &policy, seating.seats, now) {
             return Some(proposal);
         }
 
-        let seating = self.seating(view)?;
         let with_same_voters = |turn| Proposal {
             voters: state.list.voters.clone(),
             earliest: self.started,

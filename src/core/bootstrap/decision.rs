@@ -536,7 +536,8 @@ impl DecisionContext<'_> {
         // The leader's agent must confirm the membership in two cases: the server has data and was a voter, so it has
         // presumably been removed; or it has no data and is of a kind that may not start without permission. `named` is
         // true once a voter list has included this node.
-        let was_voter = group.me.founder || history.is_some_and(|history| history.named);
+        let was_named = group.me.founder || history.is_some_and(|history| history.named);
+        let was_voter = was_named && !replaced_founders::holds_seat(inputs, cluster);
         let needs_confirmation = if holds_data {
             was_voter
         } else {
@@ -608,6 +609,11 @@ impl DecisionContext<'_> {
         }
         if is_empty && let Some(reason) = self.founder_moved_reason(&group) {
             return wait_for(reason);
+        }
+        // Its cluster was created on one host, so this server must not initialise, even if it has lost its data unnoticed.
+        let history = self.saved.start_history(cluster_id);
+        if history.is_some_and(|history| history.has_run_from_peers()) {
+            return Decision::Resume(group);
         }
         // Either the cluster is not reported as running yet, and the server may have data or not, or it is running and
         // this initial member's empty server has never taken part in it.

@@ -14,8 +14,7 @@ use super::{
 };
 use crate::{
     bootstrap::{
-        Attestation, Certificate, Contact, DataLoss, FounderExpectation, SeedCoverage, SeedView,
-        Status,
+        Certificate, Contact, DataLoss, FounderExpectation, SeedCoverage, SeedView, Status,
     },
     escape::shown,
     gossip::{self, MetadataTooLarge},
@@ -344,21 +343,21 @@ impl Machine {
 
         let intent = &mut self.voters.succession.intent.creator;
         match &answer {
-            Ok(peers) => {
-                intent.was_told_to_create = peers.create;
+            Ok(_) => {
                 intent.has_asked = true;
                 intent.awaits_ballot = false;
             }
             Err(NoPeers::ChoosingCreator) => intent.awaits_ballot = true,
             Err(NoPeers::AwaitingCreator(_)) => intent.has_asked = true,
-            Err(NoPeers::NoSeat(_)) => intent.awaits_seat = true,
+            Err(NoPeers::NoSeat(_) | NoPeers::NoQuorum) => intent.awaits_seat = true,
             Err(_) => return answer,
         }
 
         if let Ok(peers) = &answer
             && asker == Asker::Server
         {
-            self.bootstrap.record_peers_given(peers.cluster_id, now);
+            self.bootstrap
+                .record_peers_given(peers.cluster_id, peers.create, now);
         }
         self.refresh_tracker.mark_outdated();
         answer
@@ -369,22 +368,22 @@ impl Machine {
     ///
     /// # Errors
     /// Fails if another host has become the creator, or may have.
-    pub fn check_creation(&mut self, now: Instant) -> Result<(), NoPeers> {
-        let is_about_to_create = self.voters.succession.intent.creator.was_told_to_create
-            && self.bootstrap.attestation() != Attestation::HoldsData;
-        if !is_about_to_create {
+    pub fn check_creation(&self) -> Result<(), NoPeers> {
+        if !self.bootstrap.is_about_to_create() {
             return Ok(());
         }
 
-        match self.ask_for_peers(Asker::Observer, now) {
-            Ok(peers) if peers.create => Ok(()),
+        let succession = &self.voters.succession;
+        match surroundings!(self).view_for_server(succession) {
+            Ok(view) if succession.is_confirmed_creator(&view) => Ok(()),
             Ok(_) | Err(_) => Err(NoPeers::NoLongerCreator),
         }
     }
 
-    /// Returns true if the record on disk shows that the local server may have started.
+    /// Returns true if the record on disk shows that the local server may have started, and whether as the creator.
     pub fn is_answer_durable(&self, peers: &Peers) -> bool {
         self.bootstrap.has_saved_start(peers.cluster_id)
+            && (!peers.create || self.bootstrap.is_durable())
     }
 
     /// Asks the voters to make this host the creator, on an operator's word that no server has data.
@@ -417,7 +416,7 @@ impl Machine {
 
     /// Returns why [`Self::renew_voters`] would fail now. It is `None` while there is nothing to renew.
     pub fn renewal_refusal(&self, now: Instant) -> Option<RenewalRefused> {
-        if self.quorum().has_quorum() && !self.voter_list().lacks_majority {
+        if self.quorum().has_quorum() {
             return None;
         }
 
@@ -552,6 +551,9 @@ impl Machine {
             (&silent, is_stale),
             self.duplicate,
         );
+        if self.voters.report.lacks_majority {
+            quorum.discount_heirs();
+        }
         // This adds a note if the quorum rests on the agents alone, because no server reports to its agent.
         quorum.note_unreported_servers(&self.membership);
 

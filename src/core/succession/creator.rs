@@ -24,6 +24,8 @@ pub(super) struct CreatorFacts {
     pub(super) me: NodeId,
     pub(super) creation: Creation,
     pub(super) voters: BTreeMap<NodeId, VoterFacts>,
+    /// A live host, with or without a vote, whose server has reported data.
+    pub(super) live_data_holder: Option<NodeId>,
     /// True if the server of any host, with or without a vote, has reported data.
     pub(super) is_data_reported: bool,
     /// True if the local server has reported data, even if it has lost that since.
@@ -132,11 +134,11 @@ impl CreatorFacts {
         }
     }
 
-    /// Returns a voter that still exists, and whose server has reported data.
+    /// Returns a host that still exists, and whose server has reported data.
     pub(super) fn data_holder(&self) -> Option<NodeId> {
         let mut voters = self.voters.iter();
-        let (id, _) = voters.find(|(_, voter)| voter.claims_data && !voter.is_terminated)?;
-        Some(*id)
+        let voter = voters.find(|(_, voter)| voter.claims_data && !voter.is_terminated);
+        voter.map(|(id, _)| *id).or(self.live_data_holder)
     }
 
     /// Returns the creator if it is a live voter.

@@ -5,12 +5,12 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     time::{Duration, Instant},
 };
 
 use super::{
-    evidence::{Consequence, Departure},
+    evidence::{Consequence, Departure, Host},
     notes::Notes,
     policy::Policy,
     view::SuccessionView,
@@ -44,14 +44,15 @@ impl Departures {
         let mut next = Self::default();
 
         for &voter in &policy.list.voters {
-            if let Some(departure) = proof_of_departure(voter, policy, hosts, view) {
+            if let Some(departure) = proof_of_departure(voter, policy, hosts) {
                 next.gone.insert(voter, departure);
                 continue;
             }
 
             // Without a majority, this agent may be the one that is cut off.
             let is_down = !policy.is_live(&voter) && policy.has_live_majority();
-            if !is_down {
+            // A stopped instance is unlisted too, so that is not enough to give up the last copy of the data.
+            if !is_down || policy.may_have_last_copy(&voter) {
                 continue;
             }
             let seeds = view.discovery.complete_seeds();
@@ -114,7 +115,6 @@ pub(super) fn proof_of_departure(
     voter: NodeId,
     policy: &Policy<'_>,
     hosts: &VoterHosts,
-    view: &SuccessionView<'_>,
 ) -> Option<Departure> {
     let membership = policy.membership;
     let member = membership.members.get(&voter);
@@ -135,11 +135,9 @@ pub(super) fn proof_of_departure(
 
     // The server may have outlived its agent. It then keeps its ordinal, through the new agent's report of its data.
     let is_data_in_doubt = matches!(present, Some(Departure::NewAgent | Departure::Namesake))
-        && view.bootstrap.claims_data(voter, view.cluster.id);
+        && policy.is_full(&voter);
     let is_empty_successor = |agent: &Member| {
-        let is_empty =
-            agent.bootstrap.attestation == Attestation::Empty || Notes::of(agent).has_empty_server;
-        is_empty && Departure::shown_by(agent, member, host).is_some()
+        has_empty_server(agent) && Departure::shown_by(agent, member, host).is_some()
     };
     if is_data_in_doubt && !membership.active().any(is_empty_successor) {
         present = None;
@@ -151,23 +149,52 @@ pub(super) fn proof_of_departure(
         .then_some(strongest)
 }
 
-/// Returns true if a cloud's last answer has the instance of `voter`. Other providers also list hosts that are gone.
+/// Returns true if the server of `agent` has said that it has no data, or has asked for a seat without reporting any.
+pub(super) fn has_empty_server(agent: &Member) -> bool {
+    agent.bootstrap.attestation == Attestation::Empty || Notes::of(agent).has_empty_server
+}
+
+/// Returns true if a cloud's last answer has the instance of `voter`, whose seat has `last_ip`. Other providers also
+/// list hosts that are gone.
 pub(super) fn is_listed_as_running(
     voter: NodeId,
+    last_ip: Option<IpAddr>,
     policy: &Policy<'_>,
     hosts: &VoterHosts,
     view: &SuccessionView<'_>,
 ) -> bool {
-    let Some(member) = policy.membership.members.get(&voter) else {
-        return false;
+    let membership = policy.membership;
+    let has_other_agent = |addr: &SocketAddr| {
+        let mut agents = membership.active();
+        agents.any(|agent| agent.id != voter && agent.addr == *addr)
     };
-    let mut others = policy.membership.active().filter(|other| other.id != voter);
-    let has_lost_address = others.any(|other| other.addr == member.addr);
 
-    hosts.instance_of(&voter).is_some()
-        && view.discovery.seeds().contains_key(&member.addr)
-        && !has_lost_address
-        && proof_of_departure(voter, policy, hosts, view).is_none()
+    let mut seeds = view.discovery.seeds().keys();
+    may_be_in_cloud(voter, hosts, membership)
+        && seeds.any(|seed| was_at(voter, last_ip, *seed, membership) && !has_other_agent(seed))
+        && proof_of_departure(voter, policy, hosts).is_none()
+}
+
+/// Returns true if `voter` has named its instance. One that this agent has never met may be like the live agents.
+pub(super) fn may_be_in_cloud(voter: NodeId, hosts: &VoterHosts, membership: &Membership) -> bool {
+    if hosts.instance_of(&voter).is_some() {
+        return true;
+    }
+    let mut agents = membership.active();
+    !membership.members.contains_key(&voter) && agents.any(|agent| Host::of(agent).is_some())
+}
+
+/// Returns true if `addr` is the last address of `voter`. After a restart, only the `last_ip` of its seat is known.
+pub(super) fn was_at(
+    voter: NodeId,
+    last_ip: Option<IpAddr>,
+    addr: SocketAddr,
+    membership: &Membership,
+) -> bool {
+    match membership.members.get(&voter) {
+        Some(member) => member.addr == addr,
+        None => last_ip == Some(addr.ip()),
+    }
 }
 
 /// Returns true if a seed at which no agent answers may be the host of `voter`.

@@ -2,7 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use super::{notes::Notes, policy::Policy, schedule::Proposal, seats::Creation};
+use super::{
+    notes::Notes,
+    policy::Policy,
+    schedule::Proposal,
+    seats::{Creation, Seats},
+};
 use crate::{
     membership::{Member, MemberStatus},
     node::NodeId,
@@ -42,8 +47,6 @@ pub(crate) struct CreatorIntent {
     pub(crate) has_asked: bool,
     /// True while its answer depends on a ballot for this node as the creator.
     pub(crate) awaits_ballot: bool,
-    /// True if its last answer told it to create the cluster.
-    pub(crate) was_told_to_create: bool,
     /// True if it has been told to wait for a seat.
     pub(crate) awaits_seat: bool,
     pub(super) order: Option<CreatorOrder>,
@@ -93,10 +96,11 @@ impl Intent {
         &self,
         me: NodeId,
         policy: &Policy<'_>,
+        seats: &Seats,
         now: Instant,
     ) -> Option<Proposal> {
         if policy.has_surplus() {
-            return self.removal_of_surplus(me, policy);
+            return self.removal_of_surplus(me, policy, seats);
         }
         let mut requests = self.request.iter().chain(&self.inheritance);
         if let Some(request) = requests.find(|request| now < request.until) {
@@ -107,7 +111,10 @@ impl Intent {
         }
 
         if self.is_eager() {
-            let mut proposal = policy.next_step(me, None)?;
+            // A voter with data is replaced only on evidence.
+            let mut proposal = policy
+                .next_step(me, None)
+                .or_else(|| policy.next_step(me, Some(policy.gone_voter()?)))?;
             proposal.turn = turn_among(me, policy.ready_hosts(), policy);
             return Some(proposal);
         }
@@ -128,7 +135,12 @@ impl Intent {
         Some(proposal)
     }
 
-    fn removal_of_surplus(&self, me: NodeId, policy: &Policy<'_>) -> Option<Proposal> {
+    fn removal_of_surplus(
+        &self,
+        me: NodeId,
+        policy: &Policy<'_>,
+        seats: &Seats,
+    ) -> Option<Proposal> {
         let mut staying = policy
             .live_voters()
             .filter(|voter| !policy.is_stopping(&voter.id));
@@ -141,7 +153,7 @@ impl Intent {
             None => return None,
         };
         Some(Proposal {
-            voters: policy.without_surplus()?,
+            voters: policy.without_surplus(seats)?,
             earliest: policy.started,
             turn,
         })

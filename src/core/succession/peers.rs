@@ -139,6 +139,14 @@ impl Seating<'_> {
         Ok(peers)
     }
 
+    /// Returns true if this host is the creator, and a live majority would know of another.
+    pub(super) fn is_confirmed_creator(&self) -> bool {
+        self.seats.creation.creator == Some(self.me)
+            && self.seats.seat_of(self.me).is_some()
+            && self.policy.has_live_majority()
+            && self.view.may_change
+    }
+
     /// Checks that an operator may make this host the creator.
     pub(super) fn check_order(&self, loss: DataLoss, now: Instant) -> Result<(), CreatorRefused> {
         self.peers(now)?;
@@ -202,9 +210,13 @@ impl Seating<'_> {
     }
 
     /// Returns the seats of the present list, which this node has started after the loss of a majority. The lost voters
-    /// may have chosen a creator.
-    pub(super) fn after_loss(&self) -> Seats {
-        let mut seats = self.with_hosts(|hosts| self.seats.follow(self.policy.list, hosts));
+    /// may have chosen a creator, and may have given out `unseen_ordinals` that this node has not heard of.
+    pub(super) fn after_loss(&self, unseen_ordinals: u32) -> Seats {
+        let known = Seats {
+            highest_ordinal: self.seats.highest_ordinal.saturating_add(unseen_ordinals),
+            ..self.seats.clone()
+        };
+        let mut seats = self.with_hosts(|hosts| known.follow(self.policy.list, hosts));
         seats.creation.may_have_data = true;
         seats
     }
@@ -288,7 +300,7 @@ impl Seating<'_> {
 
         // A new agent beside a voter's data answers for that seat, even before the ballots have passed it on.
         let mut seats = self.seats.numbered();
-        let inherited = seats.find(|(_, seat)| self.heir_of(seat) == Some(self.me));
+        let inherited = seats.find(|(_, seat)| self.policy.heir_of(seat.holder) == Some(self.me));
         let Some((seat, own)) = self.seats.seat_of(self.me).or(inherited) else {
             return Err(self.reason_for_no_seat());
         };
@@ -315,7 +327,7 @@ impl Seating<'_> {
     }
 
     fn describe(&self, number: u32, seat: &Seat) -> Result<Peer, NoPeers> {
-        let status = if self.heir_of(seat).is_some() {
+        let status = if self.policy.heir_of(seat.holder).is_some() {
             PeerStatus::Alive
         } else if seat.is_vacant || self.departure_of(seat.holder).is_some() {
             PeerStatus::Gone
@@ -335,24 +347,17 @@ impl Seating<'_> {
         })
     }
 
-    /// Returns the new agent that runs beside the data of this seat's holder, unless it has a seat already.
-    fn heir_of(&self, seat: &Seat) -> Option<NodeId> {
-        let bootstrap = self.view.bootstrap;
-        let agent = bootstrap.current_agent_of(seat.holder, self.view.cluster.id);
-
-        let is_heir = agent != seat.holder && !self.policy.list.voters.contains(&agent);
-        is_heir.then_some(agent)
-    }
-
     fn facts(&self) -> CreatorFacts {
         let bootstrap = self.view.bootstrap;
         let cluster_id = self.view.cluster.id;
         let voters = self.policy.list.voters.iter();
+        let mut live_agents = self.view.membership.active().map(|agent| agent.id);
 
         CreatorFacts {
             me: self.me,
             creation: self.seats.creation,
             voters: voters.map(|id| (*id, self.voter_facts(*id))).collect(),
+            live_data_holder: live_agents.find(|id| self.policy.is_full(id)),
             is_data_reported: bootstrap.has_report_about(cluster_id),
             has_had_own_data: bootstrap.has_server_had_data(cluster_id),
             is_own_server_empty: bootstrap.attestation() == Attestation::Empty
@@ -373,7 +378,7 @@ impl Seating<'_> {
         };
         VoterFacts {
             server,
-            claims_data: bootstrap.claims_data(id, cluster_id),
+            claims_data: self.policy.is_full(&id),
             is_live: self.policy.is_live(&id),
             is_terminated: self
                 .departure_of(id)
@@ -382,7 +387,7 @@ impl Seating<'_> {
     }
 
     fn departure_of(&self, id: NodeId) -> Option<Departure> {
-        proof_of_departure(id, &self.policy, self.hosts, self.view)
+        proof_of_departure(id, &self.policy, self.hosts)
     }
 
     fn ip_of(&self, id: NodeId) -> Option<IpAddr> {

@@ -10,10 +10,11 @@ use super::{
     announcement::Readiness,
     notes::Notes,
     schedule::Proposal,
+    seats::Seats,
     voter_list::{VoterList, Voters},
 };
 use crate::{
-    bootstrap::Cluster,
+    bootstrap::{Bootstrap, Cluster, ClusterId},
     membership::{Member, MemberStatus, Membership, ReservedTag},
     node::{NodeId, Role},
 };
@@ -92,6 +93,8 @@ pub(super) struct Policy<'a> {
     pub(super) list: &'a VoterList,
     pub(super) target_size: usize,
     pub(super) membership: &'a Membership,
+    pub(super) bootstrap: &'a Bootstrap,
+    pub(super) cluster_id: ClusterId,
     pub(super) started: Instant,
 }
 
@@ -115,7 +118,7 @@ impl Policy<'_> {
     /// Returns the next list on the way to making `successor` a voter.
     ///
     /// If the list has room, the step adds `successor`, and is allowed at once. Otherwise it makes a vacancy by
-    /// removing a voter that is gone: `predecessor` if one is given, or else the voter that may be replaced first.
+    /// removing a voter that is gone: `predecessor` if one is given, or else the empty voter that may be replaced first.
     /// Returns `None` if `successor` is already a voter or cannot join, or if there is no voter to remove.
     pub(super) fn next_step(
         &self,
@@ -137,9 +140,10 @@ impl Policy<'_> {
             });
         }
 
-        let candidates = next
-            .iter()
-            .filter(|voter| predecessor.is_none_or(|id| id == **voter));
+        let candidates = next.iter().filter(|voter| match predecessor {
+            Some(id) => id == **voter,
+            None => !self.is_full(voter),
+        });
         let (at, gone) = candidates
             .filter_map(|voter| Some((self.replaceable_at(*voter)?, *voter)))
             .min()?;
@@ -166,14 +170,18 @@ impl Policy<'_> {
         })
     }
 
-    /// Returns the next list if this one is too long, as in the middle of a handover.
-    pub(super) fn without_surplus(&self) -> Option<Voters> {
+    /// Returns the next list if this one is too long, as in the middle of a handover. The last seat is given up first.
+    pub(super) fn without_surplus(&self, seats: &Seats) -> Option<Voters> {
         if !self.has_surplus() {
             return None;
         }
 
+        let removable = self.surplus_voters();
+        let holders = seats.occupied().map(|seat| seat.holder);
+        let removed = holders.filter(|id| removable.contains(id)).last()?;
+
         let mut next = self.list.voters.clone();
-        next.remove(self.surplus_voters().first()?);
+        next.remove(&removed);
         Some(next)
     }
 
@@ -214,14 +222,22 @@ impl Policy<'_> {
         (voters.len() > self.target_size / 2).then_some(voters)
     }
 
-    /// Returns the live voters that are not `silent`, and as many waiting hosts as there is room for.
+    /// Returns the live voters that are not `silent`, and as many waiting hosts as there is room for. Those with
+    /// data come first.
     pub(super) fn remaining_hosts(&self, silent: &Voters) -> Voters {
         let survivors = self.live_voters().map(|voter| voter.id);
         let mut voters: Voters = survivors.filter(|id| !silent.contains(id)).collect();
 
         let mut hosts = Vec::from_iter(self.membership.active_servers());
         let vacated = self.vacated_addresses();
-        hosts.sort_by_key(|host| !vacated.contains(&host.addr));
+        let heirs = self.heirs();
+        hosts.sort_by_key(|host| {
+            (
+                !heirs.contains(&host.id),
+                !self.is_full(&host.id),
+                !vacated.contains(&host.addr),
+            )
+        });
 
         for host in hosts {
             let is_waiting = seeks_vote(host)
@@ -240,6 +256,28 @@ impl Policy<'_> {
         let members = self.membership.members.values();
         let down = members.filter(|member| !member.status.is_active());
         down.map(|member| member.addr).collect()
+    }
+
+    /// Returns true if the last stored report of `id` says that its server has data.
+    pub(super) fn is_full(&self, id: &NodeId) -> bool {
+        self.bootstrap.claims_data(*id, self.cluster_id)
+    }
+
+    /// Returns true if `id` may have the last copy of the data, because no live voter is known to have one.
+    pub(super) fn may_have_last_copy(&self, id: &NodeId) -> bool {
+        self.is_full(id) && !self.live_voters().any(|voter| self.is_full(&voter.id))
+    }
+
+    /// Returns the new agent that runs beside the data of `holder`, unless it is a voter already.
+    pub(super) fn heir_of(&self, holder: NodeId) -> Option<NodeId> {
+        let agent = self.bootstrap.current_agent_of(holder, self.cluster_id);
+        let is_heir = agent != holder && !self.list.voters.contains(&agent);
+        is_heir.then_some(agent)
+    }
+
+    fn heirs(&self) -> Voters {
+        let voters = self.list.voters.iter();
+        voters.filter_map(|voter| self.heir_of(*voter)).collect()
     }
 
     pub(super) fn has_live_majority(&self) -> bool {
@@ -288,22 +326,41 @@ impl Policy<'_> {
     /// Returns true if a voter may be added. The successor of one that is stopping is added first, because removing a
     /// live voter would end the quorum if another has failed unnoticed.
     fn has_room(&self) -> bool {
-        let is_handover_due = self.list.voters.iter().any(|id| self.is_stopping(id));
+        let mut voters = self.list.voters.iter();
+        let is_handover_due = voters.any(|id| self.is_stopping(id) && !self.is_full(id));
         self.has_vacancy() || (is_handover_due && !self.has_surplus())
     }
 
-    /// Returns the voters that may be removed from a list that is too long, the best choice first. If the one that was
-    /// stopping has restarted, any will do.
-    fn surplus_voters(&self) -> Vec<NodeId> {
-        let voters = self.list.voters.iter().copied();
-        let gone = voters.clone().filter(|id| !self.is_live(id));
-        let stopping = voters.clone().filter(|id| self.is_stopping(id));
+    /// Returns the voters that may be removed from a list that is too long. A voter with data outranks an empty one,
+    /// even while it is down. If the one that was stopping has restarted, any empty voter will do.
+    fn surplus_voters(&self) -> Voters {
+        let voters = &self.list.voters;
+        let is_dispensable = |id: &NodeId| !self.is_full(id) || self.is_announced_as_gone(id);
+        let is_departing = |id: &NodeId| !self.is_live(id) || self.is_stopping(id);
 
-        let departing: Vec<_> = gone.chain(stopping).collect();
-        if departing.is_empty() {
-            return voters.collect();
+        let mut candidates = voters.clone();
+        if voters.iter().any(is_dispensable) {
+            candidates.retain(is_dispensable);
         }
-        departing
+        if candidates.iter().any(|id| !self.is_live(id)) {
+            candidates.retain(|id| !self.is_live(id));
+        } else if candidates.iter().any(is_departing) {
+            candidates.retain(is_departing);
+        } else if !self.can_spare_live_voter() {
+            candidates.clear();
+        }
+        candidates
+    }
+
+    /// Returns true if most voters are still alive after a live one has been removed.
+    fn can_spare_live_voter(&self) -> bool {
+        let live = self.live_voters().count().saturating_sub(1);
+        live > self.list.voters.len().saturating_sub(1) / 2
+    }
+
+    fn is_announced_as_gone(&self, id: &NodeId) -> bool {
+        self.live_voters()
+            .any(|voter| Notes::of(voter).gone.contains_key(id))
     }
 
     /// Returns the time from which a voter may be removed, or `None` if it is alive.

@@ -34,7 +34,7 @@ const ROLL_CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const LISTING_DELAY: Duration = Duration::from_secs(45);
 
 /// The reason why an operator cannot start a new list on this agent.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RenewalRefused {
     #[error("this agent knows no cluster: see `chronik-agent status`")]
     NoCluster,
@@ -49,6 +49,16 @@ pub enum RenewalRefused {
          restore the network or their agents, or stop their instances, and retry"
     )]
     StillRunning,
+    #[error(
+        "the cloud has not answered since this agent started, so most voters may still run: see \
+         `chronik-agent discovery`"
+    )]
+    NoListing,
+    #[error(
+        "{0} is at the address of a voter that had data, and its server has not reported: have it \
+         report its data, or ask for its peers if it has none, and retry"
+    )]
+    UnreportedServer(String),
     #[error(
         "an incompatible agent has answered at {0}, and may still have a quorum: upgrade it as \
          `chronik-agent status` says; if it is gone, restart this agent and retry"

@@ -1,7 +1,7 @@
 //! Describes the list of voters for the status and the API.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     time::{Duration, Instant},
 };
 
@@ -40,6 +40,10 @@ pub struct VoterListReport {
     pub missing_creator: Option<MissingCreator>,
     /// The names of the members that count a restarted list, which this agent cannot verify.
     pub rivals: Vec<String>,
+    /// The missing voters whose servers have reported data.
+    pub missing_with_data: BTreeSet<NodeId>,
+    /// True if there is such a voter, and no live voter has reported data.
+    pub may_miss_last_copy: bool,
     /// The instances of the missing voters, which gossip may have forgotten.
     pub missing_instances: BTreeMap<NodeId, String>,
 }

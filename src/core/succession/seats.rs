@@ -241,14 +241,12 @@ impl Seats {
         }
     }
 
-    /// Approaches `target_size`, by new seats for the voters that wait for one, or by dropping vacant seats.
+    /// Approaches `target_size`, by new seats for the voters that wait for one, or by dropping vacant seats from
+    /// the end. One in between stays, so that no seat is renumbered.
     fn resize(&mut self, target_size: usize) {
         self.size = self.size.max(target_size.min(self.entries.len()));
 
-        while self.size > target_size
-            && let Some(vacant) = self.entries.iter().rposition(|seat| seat.is_vacant)
-        {
-            self.entries.remove(vacant);
+        while self.size > target_size && self.entries.pop_if(|seat| seat.is_vacant).is_some() {
             self.size -= 1;
         }
     }

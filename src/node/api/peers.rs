@@ -44,7 +44,7 @@ pub(crate) enum PeerStatus {
     Alive,
     /// Its agent does not respond, but may return.
     Down,
-    /// It is permanently gone, and the seat waits for a successor.
+    /// It will not return to this seat.
     Gone,
 }
 

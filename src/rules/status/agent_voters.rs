@@ -50,11 +50,22 @@ pub(super) fn missing_voter_advice(
     let waiting = candidates(facts, cluster);
     let is_gone = facts.departure_of(voter.id).is_some();
 
-    if waiting.iter().any(|host| succession::replaces_voters(host)) {
+    let has_data = voter
+        .id
+        .is_some_and(|id| report.missing_with_data.contains(&id));
+    if has_data && report.may_miss_last_copy && !is_gone {
+        let text = format!(
+            "keep its disk, which may have the last copy of the data: no live voter has reported any, so {} keeps its \
+             seat until its instance is terminated",
+            voter.name
+        );
+        return vec![Advice::Text(text)];
+    }
+    if !has_data && waiting.iter().any(|host| succession::replaces_voters(host)) {
         let text = "a waiting host takes its place within seconds, unless maintenance mode is on";
         return vec![Advice::Text(text.to_owned())];
     }
-    if replaces_quickly(situation) {
+    if !has_data && replaces_quickly(situation) {
         let mut text = "start a new host like the others, which takes its place".to_owned();
         if !is_gone {
             text += &format!(", or bring back {}", voter.name);
@@ -191,16 +202,11 @@ fn missing_creator(cause: &MissingCreator) -> Problem {
     )
 }
 
-/// Returns a problem if the list is shorter than it should be, or cannot change although the servers have a quorum.
+/// Returns a problem if the list is shorter than it should be.
 pub(super) fn vacancy(situation: &Situation<'_>) -> Option<Problem> {
     let facts = situation.facts;
     let cluster = facts.cluster_of_agents()?;
     let target = facts.voter_list.target_size;
-    if facts.voter_list.lacks_majority {
-        let message = "most voters have new agents, so no seat can move";
-        let problem = Problem::new(Code::BelowTarget, None, message);
-        return Some(problem.with(renew_unless_refused(situation, "to free their seats")));
-    }
     if cluster.voters.len() >= target {
         return None;
     }
@@ -313,22 +319,40 @@ fn describe_obstacle(situation: &Situation<'_>, obstacle: &Obstacle) -> String {
     }
 }
 
-/// Returns the command that gives the seats of a lost majority to the waiting hosts.
-pub(super) fn renew_advice(situation: &Situation<'_>) -> Option<Advice> {
-    let condition = "only if you have verified that the missing voters are permanently gone";
-    renew_unless_refused(situation, condition)
+/// Returns the problem of a list whose majority is made up by new agents beside the voters' data.
+pub(super) fn unseated_heirs(situation: &Situation<'_>) -> Option<Problem> {
+    let facts = situation.facts;
+    let is_made_up =
+        facts.voter_list.lacks_majority && facts.quorum.voters_alive >= facts.quorum.required;
+    if !is_made_up {
+        return None;
+    }
+
+    let message = "most voters are down or have new agents, so no seat can move";
+    let wait = "bring back the missing voters, and start an agent on every listed host: the agents then renew their list";
+    let problem = Problem::new(Code::QuorumLost, None, message).with_fix(wait);
+    Some(problem.with(renew_advice(situation)))
 }
 
-/// Returns the advice to run `voters renew` under `condition`, or the step that must come before it.
-fn renew_unless_refused(situation: &Situation<'_>, condition: &str) -> Option<Advice> {
+/// Returns the command that gives the seats of a lost majority to the waiting hosts, or the step that must come before it.
+pub(super) fn renew_advice(situation: &Situation<'_>) -> Option<Advice> {
+    let condition = "only if you have verified that the missing voters are permanently gone";
     if let Some(command) = Command::renew_voters(situation.facts) {
         return Some(command.only_if(condition));
     }
 
-    let step = match situation.facts.contact.renewal_refusal? {
+    let step = match situation.facts.contact.renewal_refusal.as_ref()? {
         RenewalRefused::NoHosts(size) => format!("start a new host with --bootstrap-expect {size}"),
         RenewalRefused::StillRunning => {
             "stop their instances, which the cloud still lists as running".to_owned()
+        }
+        RenewalRefused::NoListing => {
+            "repair the provider that `chronik-agent discovery` shows as failing".to_owned()
+        }
+        RenewalRefused::UnreportedServer(name) => {
+            return Some(Advice::Text(format!(
+                "have the server of {name} report its data, or ask for its peers if it has none"
+            )));
         }
         RenewalRefused::Untrusted => "check the status on another host".to_owned(),
         RenewalRefused::Starting => "check the status again in ten seconds".to_owned(),

@@ -68,6 +68,9 @@ fn slow_servers() -> Problem {
 /// Returns the problem of a cluster in which this host sees no quorum, with the advice that applies.
 fn lost_quorum(situation: &Situation<'_>, of_voters: &[Problem]) -> Problem {
     let quorum = situation.facts.quorum;
+    if let Some(problem) = agent_voters::unseated_heirs(situation) {
+        return problem;
+    }
     if situation.facts.cluster_of_agents().is_some()
         && situation.has_only_agents
         && agent_voters::replaces_quickly(situation)

@@ -1,9 +1,11 @@
 //! A cluster without a server, whose hosts are replaced one after another.
 
+mod data;
 mod defaults;
 mod group;
 mod refresh;
 mod renewal;
+mod restarts;
 mod scaling;
 mod seats;
 

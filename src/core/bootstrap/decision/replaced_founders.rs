@@ -10,6 +10,7 @@ use super::{
     inputs::DecisionInputs,
     instruction::{Decision, Group},
     reason::{Reason, wait_cause::WaitCause},
+    successors::Successors,
 };
 use crate::{
     bootstrap::{
@@ -93,6 +94,15 @@ pub(super) fn adapt(
         Decision::Resume(group) => Decision::Resume(with_voters(group)),
         Decision::Wait { .. } | Decision::Conflict(_) => decision,
     }
+}
+
+/// Returns true if this node is a voter of the agents' own list, which decides that unless the server has a driver.
+pub(super) fn holds_seat(inputs: &DecisionInputs, cluster: &Cluster) -> bool {
+    let is_seated = |successors: &Successors| {
+        successors.config_index.is_none() && includes(&successors.voters, inputs.own_entry().id)
+    };
+    inputs.config().entry == ServerJoinMethod::Free
+        && inputs.successors(cluster.id).is_some_and(is_seated)
 }
 
 fn includes(voters: &[Voter], id: NodeId) -> bool {

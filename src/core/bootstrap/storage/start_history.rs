@@ -15,6 +15,9 @@ const ANONYMOUS: &str = "(anonymous request)";
 /// The placeholder for a caller that was given its peers, rather than the decision to bootstrap.
 const PEERS_REQUEST: &str = "(request for peers)";
 
+/// The same for a caller that was also told to create the cluster.
+const CREATOR: &str = "(creator)";
+
 /// What an agent remembers about starting its local server in one cluster. It is used to tell a new server from one
 /// that has lost its data.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -82,6 +85,14 @@ impl BootstrapRecipient {
         Self::placeholder(PEERS_REQUEST)
     }
 
+    fn creator() -> Self {
+        Self::placeholder(CREATOR)
+    }
+
+    fn has_peers(&self) -> bool {
+        *self == Self::peers_request() || *self == Self::creator()
+    }
+
     fn placeholder(name: &str) -> Self {
         Self::Server(
             name.to_owned()
@@ -93,7 +104,7 @@ impl BootstrapRecipient {
     /// Returns true if no server with a known id has been told to initialise the cluster. An API client that gave no
     /// server id does not count.
     fn is_unclaimed(&self) -> bool {
-        *self == Self::Nobody || *self == Self::anonymous() || *self == Self::peers_request()
+        *self == Self::Nobody || *self == Self::anonymous() || self.has_peers()
     }
 
     /// Returns true if a server other than `id` may have been told to initialise the cluster.
@@ -148,7 +159,7 @@ impl StartHistory {
         let is_known_to_be_new = report.is_some_and(|report| {
             !report.has_state && self.classify_empty_server(report) == EmptyServerClass::New
         });
-        let has_peers = self.told == BootstrapRecipient::peers_request();
+        let has_peers = self.told.has_peers();
         let may_have_created = self.begun || (self.may_have_started() && !has_peers);
 
         if may_have_created && !is_known_to_be_new {
@@ -160,13 +171,28 @@ impl StartHistory {
         }
     }
 
-    pub(crate) fn record_peers_given(&mut self) {
-        self.told = BootstrapRecipient::peers_request();
+    /// Records that the server has been given its peers, and whether it was told to `create` the cluster.
+    pub(crate) fn record_peers_given(&mut self, create: bool) {
+        self.told = if create {
+            BootstrapRecipient::creator()
+        } else {
+            BootstrapRecipient::peers_request()
+        };
+    }
+
+    /// Returns true if the server starts from its peers, and not from the decision, and has reported data.
+    pub(crate) fn has_run_from_peers(&self) -> bool {
+        self.told.has_peers() && self.begun
+    }
+
+    /// Returns true if the server's last answer told it to create the cluster, and it has not reported data since.
+    pub(crate) fn is_about_to_create(&self) -> bool {
+        self.told == BootstrapRecipient::creator() && !self.begun
     }
 
     /// Records that nothing has come of the peers that the server was given.
     pub(crate) fn record_empty_server(&mut self) {
-        if self.told == BootstrapRecipient::peers_request() {
+        if self.told.has_peers() {
             self.told = BootstrapRecipient::Nobody;
         }
     }

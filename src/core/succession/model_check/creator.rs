@@ -132,6 +132,7 @@ impl World {
             me: id(me),
             creation: own.list.creation,
             voters: voters.map(|host| (id(host), describe(host))).collect(),
+            live_data_holder: None,
             is_data_reported: own.server == ServerUse::Started,
             has_had_own_data: own.server == ServerUse::Started,
             // These values never hold a server back, so they allow the most behaviours.

@@ -78,11 +78,19 @@ fn added_seats_stay_in_place_when_another_voter_is_replaced() {
 }
 
 #[test]
-fn smaller_size_drops_the_vacant_seat_and_keeps_the_ordinals() {
+fn smaller_size_drops_the_last_seat_if_it_is_vacant() {
+    let seats = change(&founded([1, 2, 3]), &[1, 2], 2);
+
+    assert_eq!(holders(&seats), [Some(1), Some(2)]);
+    assert_eq!(ordinals(&seats), [1, 2]);
+}
+
+#[test]
+fn smaller_size_renumbers_no_seat() {
     let seats = change(&founded([1, 2, 3]), &[2, 3], 2);
 
-    assert_eq!(holders(&seats), [Some(2), Some(3)]);
-    assert_eq!(ordinals(&seats), [2, 3]);
+    assert_eq!(holders(&seats), [None, Some(2), Some(3)]);
+    assert_eq!(ordinals(&seats), [1, 2, 3]);
 }
 
 #[test]

@@ -21,7 +21,7 @@ pub(super) fn handle_request(
             answer => replies.reply_after_iteration(reply, answer.map_err(HandleError::Refused)),
         },
         PeersRequest::CheckCreation { reply } => {
-            let checked = machine.check_creation(now).map_err(HandleError::Refused);
+            let checked = machine.check_creation().map_err(HandleError::Refused);
             replies.reply_after_iteration(reply, checked);
         }
         PeersRequest::OrderCreation { loss, reply } => {

@@ -116,7 +116,7 @@ impl Sources<'_> {
                 silent_seeds: snapshot.silent_seeds(),
                 unreachable: &inputs.unreachable,
                 is_unreached: inputs.is_unreached,
-                renewal_refusal: inputs.renewal_refusal,
+                renewal_refusal: inputs.renewal_refusal.clone(),
             },
             settings: Settings {
                 platform: platform::current(),

@@ -257,7 +257,7 @@ pub(super) fn list_only_running_hosts(group: &mut Group) {
     }
 }
 
-fn restart_with_expect(group: &mut Group, host: HostIndex, expect: u16) {
+pub(super) fn restart_with_expect(group: &mut Group, host: HostIndex, expect: u16) {
     group.power_off(&[host]);
     group
         .cluster

@@ -235,7 +235,7 @@ fn nobody_creates_beside_servers_that_started_from_the_decision() {
 }
 
 #[derive(PartialEq)]
-enum Data {
+pub(super) enum Data {
     Present,
     Absent,
 }
@@ -246,24 +246,37 @@ fn deposed_creator_may_not_go_on() {
     let mut group = default_group(0);
     let [deposed, successor, third] = FOUNDERS;
     assert!(creates(&mut group, deposed));
-    assert_eq!(check_creation(&mut group, deposed), Ok(()));
+    assert_eq!(check_creation(&group, deposed), Ok(()));
 
     group.cluster.world.cut(&[deposed], &[successor, third]);
     group.run_for(40 * SECOND);
     order_creation(&mut group, successor).unwrap();
     group.run_for(3 * SECOND);
     assert!(creates(&mut group, successor));
-    assert_eq!(check_creation(&mut group, successor), Ok(()));
+    assert_eq!(check_creation(&group, successor), Ok(()));
     report(&mut group, successor, Data::Present);
 
     let refusal = Err(NoPeers::NoLongerCreator);
-    assert_eq!(check_creation(&mut group, deposed), refusal);
+    assert_eq!(check_creation(&group, deposed), refusal);
     group.cluster.world.heal();
     group.run_for(40 * SECOND);
-    assert_eq!(check_creation(&mut group, deposed), refusal);
+    assert_eq!(check_creation(&group, deposed), refusal);
 
     assert!(!creates(&mut group, deposed));
-    assert_eq!(check_creation(&mut group, deposed), Ok(()));
+    assert_eq!(check_creation(&group, deposed), Ok(()));
+}
+
+/// A server that waits to join may write files, and report those as data.
+#[test]
+fn report_of_a_joining_server_does_not_depose_the_creator() {
+    let [creator, joiner, _] = FOUNDERS;
+    let mut group = default_group(0);
+    assert!(creates(&mut group, creator));
+    assert!(!creates(&mut group, joiner));
+
+    report(&mut group, joiner, Data::Present);
+
+    assert_eq!(check_creation(&group, creator), Ok(()));
 }
 
 /// The server reports late, and a spare waits. An earlier move of the seat would give that server a new ordinal.
@@ -297,7 +310,7 @@ fn empty_server_beside_a_new_agent_gets_the_seat_with_a_new_ordinal() {
 }
 
 #[test]
-fn servers_that_outlive_most_agents_keep_their_peers_through_a_new_list() {
+fn servers_that_outlive_most_agents_keep_their_peers_without_a_command() {
     let mut group = group_with_running_servers();
     group.launch(1);
     let before = look(&mut group, FOUNDERS[0]).unwrap();
@@ -311,17 +324,13 @@ fn servers_that_outlive_most_agents_keep_their_peers_through_a_new_list() {
         assert_eq!(look(&mut group, host).unwrap().peers, before.peers);
     }
 
-    let world = &mut group.cluster.world;
-    let renewed = world.drive_machine(FOUNDERS[0], |machine, now| machine.renew_voters(now));
-    assert_eq!(renewed, Ok(true));
-
     group.assert_reaches_full_quorum();
     for host in FOUNDERS {
         assert_eq!(look(&mut group, host).unwrap().peers, before.peers);
     }
 }
 
-fn reinstall_agents(group: &mut Group, hosts: &[HostIndex]) {
+pub(super) fn reinstall_agents(group: &mut Group, hosts: &[HostIndex]) {
     group.power_off(hosts);
     for host in hosts {
         group.cluster.world.wipe(*host);
@@ -329,7 +338,7 @@ fn reinstall_agents(group: &mut Group, hosts: &[HostIndex]) {
     }
 }
 
-fn report_data_of(group: &mut Group, host: HostIndex, answer: &Peers) {
+pub(super) fn report_data_of(group: &mut Group, host: HostIndex, answer: &Peers) {
     let report = ServerReport {
         has_state: true,
         once: true,
@@ -342,12 +351,16 @@ fn report_data_of(group: &mut Group, host: HostIndex, answer: &Peers) {
     group.run_for(2 * SECOND);
 }
 
-fn default_group(seed: u64) -> Group {
+pub(super) fn default_group(seed: u64) -> Group {
     Group::of(Cluster::start(seed, Encryption::Off, Participation::Voter))
 }
 
 fn group_with_running_servers() -> Group {
-    let mut group = default_group(0);
+    with_data(default_group(0))
+}
+
+/// Lets the first founder create the cluster, and all of them report data.
+pub(super) fn with_data(mut group: Group) -> Group {
     for host in FOUNDERS {
         assert_eq!(creates(&mut group, host), host == FOUNDERS[0]);
         report(&mut group, host, Data::Present);
@@ -372,7 +385,7 @@ fn replace(group: &mut Group, old: HostIndex, rng: &mut StdRng) -> HostIndex {
     new
 }
 
-fn terminate_and_replace(group: &mut Group, old: HostIndex) -> HostIndex {
+pub(super) fn terminate_and_replace(group: &mut Group, old: HostIndex) -> HostIndex {
     group.run_for(SECOND);
     group.terminate(&[old]);
     confirm_termination(group, old);
@@ -382,14 +395,14 @@ fn terminate_and_replace(group: &mut Group, old: HostIndex) -> HostIndex {
     new
 }
 
-fn look(group: &mut Group, host: HostIndex) -> Result<Peers, NoPeers> {
+pub(super) fn look(group: &mut Group, host: HostIndex) -> Result<Peers, NoPeers> {
     let world = &mut group.cluster.world;
     world.drive_machine(host, |machine, now| {
         machine.ask_for_peers(Asker::Observer, now)
     })
 }
 
-fn ask(group: &mut Group, host: HostIndex) -> Result<Peers, NoPeers> {
+pub(super) fn ask(group: &mut Group, host: HostIndex) -> Result<Peers, NoPeers> {
     let world = &mut group.cluster.world;
     world.drive_machine(host, |machine, now| {
         machine.ask_for_peers(Asker::Server, now)
@@ -398,7 +411,7 @@ fn ask(group: &mut Group, host: HostIndex) -> Result<Peers, NoPeers> {
 
 /// Asks until there is an answer, as `curl --retry` does.
 #[track_caller]
-fn creates(group: &mut Group, host: HostIndex) -> bool {
+pub(super) fn creates(group: &mut Group, host: HostIndex) -> bool {
     for _ in 0..30 {
         if let Ok(peers) = ask(group, host) {
             return peers.create;
@@ -408,7 +421,7 @@ fn creates(group: &mut Group, host: HostIndex) -> bool {
     panic!("host {host} gets {:?}", ask(group, host));
 }
 
-fn report(group: &mut Group, host: HostIndex, data: Data) {
+pub(super) fn report(group: &mut Group, host: HostIndex, data: Data) {
     let report = ServerReport {
         has_state: data == Data::Present,
         once: true,
@@ -420,12 +433,11 @@ fn report(group: &mut Group, host: HostIndex, data: Data) {
     group.run_for(2 * SECOND);
 }
 
-fn check_creation(group: &mut Group, host: HostIndex) -> Result<(), NoPeers> {
-    let world = &mut group.cluster.world;
-    world.drive_machine(host, |machine, now| machine.check_creation(now))
+fn check_creation(group: &Group, host: HostIndex) -> Result<(), NoPeers> {
+    group.cluster.world.machine(host).check_creation()
 }
 
-fn order_creation(group: &mut Group, host: HostIndex) -> Result<(), CreatorRefused> {
+pub(super) fn order_creation(group: &mut Group, host: HostIndex) -> Result<(), CreatorRefused> {
     let world = &mut group.cluster.world;
     world.drive_machine(host, |machine, now| {
         machine.order_creation(DataLoss::Refused, now)
