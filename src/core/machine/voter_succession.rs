@@ -77,6 +77,10 @@ impl<'a> Surroundings<'a> {
             return Some(reported);
         }
 
+        // Only a new agent of the same server inherits an ordinal, so all founders may still bootstrap together.
+        let is_seated = |ordinal| chosen.iter().any(|(_, seated)| *seated == Some(ordinal));
+        let has_all_founders = (1..).take(cluster.voters.len()).all(is_seated);
+
         let mut voters = Vec::new();
         for (voter, ordinal) in chosen {
             // As with an initial member, the vote goes with the server's data if its agent has lost its state.
@@ -91,7 +95,7 @@ impl<'a> Surroundings<'a> {
             voters,
             config_index: None,
             has_creator: succession.has_creator(),
-            is_restarted: succession.is_restarted(),
+            is_restarted: succession.is_restarted() && !has_all_founders,
         })
     }
 

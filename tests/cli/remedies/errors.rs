@@ -91,6 +91,15 @@ fn coverage_table() -> Vec<(&'static str, MessageCoverage)> {
             Test("crashed_founders_are_replaced_by_one_command_that_keeps_the_cluster"),
         ),
         ("most voters are out of reach: see", Informational),
+        ("so most voters may still run: see", Informational),
+        (
+            "repair the provider that `chronik-agent discovery` shows",
+            Informational,
+        ),
+        (
+            "and may still have a quorum: upgrade it as",
+            Test("test_host_that_skips_a_release_cannot_start_a_second_quorum"),
+        ),
         ("this agent knows no cluster: see", Informational),
         (
             "a server lists the voters, so the agents cannot: see",

@@ -11,7 +11,7 @@ pub(crate) struct Successors {
     pub(crate) config_index: Option<u64>,
     /// True if the voters have chosen a host to create the server's cluster, which then needs no initial member.
     pub(crate) has_creator: bool,
-    /// True if the list was restarted after the loss of a majority.
+    /// True if the list was restarted after the loss of a majority, and lacks an initial member's server.
     pub(crate) is_restarted: bool,
 }
 

@@ -140,6 +140,27 @@ fn new_list_seats_the_heir_before_the_empty_hosts() {
     }
 }
 
+/// Two founders have started from the decision, and their agents lose their state before the third server starts.
+#[test]
+fn late_founder_still_bootstraps_after_the_heirs_have_renewed_the_list() {
+    let [late, started @ ..] = FOUNDERS;
+    let mut group = default_group(0);
+    let answer = look(&mut group, late).unwrap();
+    for host in started {
+        report_data_of(&mut group, host, &answer);
+    }
+
+    reinstall_agents(&mut group, &started);
+    group.run_for(30 * SECOND);
+    for host in started {
+        report_data_of(&mut group, host, &answer);
+    }
+    group.assert_reaches_full_quorum();
+
+    assert!(group.cluster.world.machine(late).voter_list().is_restarted);
+    assert_eq!(group.cluster.world.decision_name(late), "bootstrap");
+}
+
 #[test]
 fn empty_server_that_asks_does_not_delay_a_new_list() {
     let mut group = with_data(default_group(0));
