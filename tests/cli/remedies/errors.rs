@@ -526,7 +526,6 @@ fn coverage_table() -> Vec<(&'static str, MessageCoverage)> {
             Test("test_failed_update_cancels_the_queued_commands"),
         ),
         ("{journal}, and run `chronik-agent --check", Informational),
-        ("upgrade it, or use `chronik-agent quorum`", Informational),
     ]
 }
 

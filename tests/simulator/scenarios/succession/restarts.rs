@@ -29,7 +29,8 @@ struct Answers {
     creation: Result<(), NoPeers>,
     /// What this agent tells the others about its server's data.
     attestation: Attestation,
-    decision: &'static str,
+    /// The decision itself may become `wait`, because the rollback guard asks the peers again after each restart.
+    is_told_to_bootstrap: bool,
 }
 
 #[test]
@@ -37,7 +38,7 @@ fn founder_keeps_its_report_of_data_and_is_not_told_to_bootstrap() {
     let answers = answers_despite_restarts(FOUNDERS[1], || with_data(default_group(0)));
 
     assert_eq!(answers.attestation, Attestation::HoldsData);
-    assert_eq!(answers.decision, "resume");
+    assert!(!answers.is_told_to_bootstrap);
 }
 
 #[test]
@@ -188,6 +189,6 @@ fn answers_of(group: &mut Group, host: HostIndex) -> Answers {
         renewal: world.machine(host).renewal_refusal(world.now),
         creation: world.machine(host).check_creation(),
         attestation: world.gossip(host).own_metadata().bootstrap.attestation,
-        decision: world.decision_name(host),
+        is_told_to_bootstrap: world.decision_name(host) == "bootstrap",
     }
 }
