@@ -377,7 +377,7 @@ pub struct LeaveResponse {
 /// An error: an RFC 9457 problem document, `application/problem+json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Problem {
-    /// Always `about:empty`: the HTTP status code identifies the kind of error.
+    /// Always `about:blank`: the HTTP status code identifies the kind of error.
     #[serde(rename = "type")]
     pub kind: String,
     /// The reason phrase of the HTTP status code.
