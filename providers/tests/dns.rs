@@ -151,6 +151,11 @@ async fn unresolvable_srv_target_is_a_warning_unless_it_is_the_only_one() {
             "txt.svc.test. has neither an A nor an AAAA record",
         ],
     );
+    // The target with SERVFAIL may well have an address.
+    let part = Seeds {
+        coverage: Coverage::Unresolved,
+        ..part
+    };
     assert_eq!(
         discover_once(&knot.spec("_part._udp.svc.test")).await,
         Ok(part),
