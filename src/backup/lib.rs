@@ -431,7 +431,7 @@ impl BackupStore {
     }
 
     /// Deletes the backups of one cluster id that the retention rule does not keep. It stops early once the store has
-    /// refused [`MAX_RETAINED`] deletions.
+    /// refused `MAX_RETAINED` deletions.
     pub async fn expire(
         &self,
         cluster_id: ClusterId,

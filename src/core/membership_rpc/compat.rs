@@ -60,7 +60,7 @@ impl ChangeResult {
 }
 
 impl ChangeResponse {
-    /// Returns false for [`Self::not_leader`].
+    /// Returns false for [`ChangeResult::not_leader`].
     pub fn is_from_leader(&self) -> bool {
         !NOT_LEADER.contains(&self.text.as_str())
     }

@@ -91,7 +91,7 @@ fn build(
     Ok(TlsConnector::from(Arc::new(config)))
 }
 
-/// Checks a CA file as [`load`] would.
+/// Checks a CA file as `load` would.
 pub fn check_ca(path: &Path) -> Result<(), String> {
     roots(path, &certificates(path)?).map(drop)
 }
