@@ -34,7 +34,7 @@ const MAX_BOOTSTRAP_MESSAGE: usize = 1 << 20;
 enum Rejection {
     /// It is malformed or not allowed, and the connection is closed.
     Invalid,
-    /// Its sender runs a release that this agent refuses, and is told so.
+    /// Its sender runs a release that this agent refuses. The reply asks it to upgrade.
     Outdated,
 }
 

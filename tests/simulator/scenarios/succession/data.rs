@@ -108,7 +108,7 @@ fn shrinking_list_drops_the_empty_hosts() {
     }
 }
 
-/// One seat is gone for good, so the agents need the command. Two empty hosts compete with the heir.
+/// One voter is permanently gone, so the agents need `voters renew`. Two empty hosts compete with the heir.
 #[test]
 fn new_list_seats_the_heir_before_the_empty_hosts() {
     for seed in 0..seed_count::scaled(16) {
