@@ -122,6 +122,6 @@ fn snapshot(
         view: Arc::default(),
         servers: Default::default(),
         versions: Arc::default(),
-        voter_list: Default::default(),
+        roster: Default::default(),
     }
 }

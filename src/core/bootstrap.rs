@@ -58,7 +58,6 @@ use paxos::instance::PaxosInstance;
 use storage::outbox::Outbox;
 use timers::BootstrapTimers;
 
-pub(crate) use self::decision::successors::Successors;
 pub use cluster::founder_expectation::{
     FounderExpectation, InvalidFounderCount, MOST_FOUNDERS, NamedFounders,
 };
@@ -73,6 +72,7 @@ pub use decision::reason::list_format::{
 };
 pub use decision::reason::{Reason, ReasonEntry, wait_cause::WaitCause};
 pub use decision::recovery::{CancelRefused, RecoveryRequest};
+pub use decision::successors::Successors;
 pub use message::{
     Accept, AcceptedBefore, Body, EmptyDataProbe, Message, Nack, Outgoing, Prepare, Promise,
     Refusal, ReplicatedStateResponse,
@@ -99,8 +99,8 @@ pub use status::{Server, Status};
 pub use storage::distrust_reasons::UntrustedRecord;
 pub use storage::outbox::UnsavedRecord;
 pub use storage::record::{AcceptedProposal, BootstrapRecord, NodeRecord, PerClusterNameState};
+pub(crate) use storage::start_history::is_further;
 pub use storage::start_history::{BootstrapRecipient, LastStart, StartHistory};
-pub(crate) use storage::start_history::{ServerUse, is_further};
 pub(crate) use timers::pull_spread;
 
 /// The bootstrap state machine of one agent.
@@ -560,6 +560,15 @@ impl Bootstrap {
         has_changed
     }
 
+    /// Leaves it to the seats whether an empty server may start as a new member. Returns true if that has changed.
+    pub(crate) fn set_follows_seats(&mut self, follows_seats: bool, now: Instant) -> bool {
+        let has_changed = self.inputs.set_follows_seats(follows_seats);
+        if has_changed {
+            self.finish_input(now);
+        }
+        has_changed
+    }
+
     /// Returns the agents whose hosts must have stopped before the local data takes its voter's place, each with true if
     /// this host has that voter's endpoints.
     pub(crate) fn former_agents(&self) -> Vec<(NodeId, bool)> {
@@ -598,15 +607,6 @@ impl Bootstrap {
             self.set_stopped_agents(BTreeSet::new(), now);
         }
         is_claimed
-    }
-
-    /// Returns [`Self::cluster`] with the successors, if there are any, in place of the initial members.
-    pub(crate) fn current_cluster(&self) -> Option<Cluster> {
-        let cluster = self.cluster()?;
-        match self.inputs.successors(cluster.id) {
-            Some(successors) => Some(successors.apply_to(cluster)),
-            None => Some(cluster.clone()),
-        }
     }
 
     /// Builds fresh persistent state for `bootstrap reset`: a new node id, with no votes and no cluster. The caller
@@ -822,38 +822,25 @@ impl Bootstrap {
         claim.is_some_and(|claim| claim.cluster_id == cluster_id)
     }
 
-    /// Returns true if the local server has data, or may have had data of this cluster.
-    pub(crate) fn has_server_had_data(&self, cluster_id: ClusterId) -> bool {
-        let history = self.paxos.record().start_history(cluster_id);
-        let has_begun = history.is_some_and(|history| history.begun);
-        self.inputs.server_holds_data()
-            || (has_begun && self.server_use(cluster_id) == ServerUse::Started)
+    /// Returns what this agent remembers about starting its server in this cluster.
+    pub(crate) fn start_history(&self, cluster_id: ClusterId) -> Option<&StartHistory> {
+        self.paxos.record().start_history(cluster_id)
     }
 
-    /// Returns what the local server may have done in this cluster.
-    pub(crate) fn server_use(&self, cluster_id: ClusterId) -> ServerUse {
-        if self.inputs.server_holds_data() {
-            return ServerUse::Started;
-        }
-
-        let history = self.paxos.record().start_history(cluster_id);
-        history.map_or(ServerUse::Unused, |history| {
-            history.server_use(self.inputs.server())
-        })
+    /// Returns the local server's last report.
+    pub(crate) fn server_report(&self) -> Option<&ServerReport> {
+        self.inputs.server()
     }
 
     /// Records that the local server has been given its peers, and may start with them at any time.
     pub(crate) fn record_peers_given(&mut self, cluster_id: ClusterId, create: bool, now: Instant) {
-        let history = self.paxos.record().start_history(cluster_id);
-        let server = self.inputs.server();
-        let is_news = history.is_none_or(|history| {
-            history.told == BootstrapRecipient::Nobody
-                || history.server_use(server) == ServerUse::Unused
-                || history.is_about_to_create() != create
+        let has_data = self.claims_data(self.paxos.me(), cluster_id);
+        let before = self.start_history(cluster_id).cloned();
+        self.paxos.update_start_history(cluster_id, |history| {
+            history.record_peers_given(create, has_data)
         });
-        if is_news {
-            self.paxos
-                .update_start_history(cluster_id, |history| history.record_peers_given(create));
+
+        if self.start_history(cluster_id) != before.as_ref() {
             self.finish_input(now);
         }
     }
@@ -874,13 +861,9 @@ impl Bootstrap {
 
     /// Returns true if the local server was last told to create its cluster, and has not reported data since.
     pub(crate) fn is_about_to_create(&self) -> bool {
-        let history = self.paxos.record().notes.as_ref();
-        history.is_some_and(StartHistory::is_about_to_create)
-    }
-
-    /// Returns true if the saved record shows that the local server may have started in this cluster.
-    pub(crate) fn has_saved_start(&self, cluster_id: ClusterId) -> bool {
-        self.outbox.record().may_have_started_in(cluster_id)
+        let record = self.paxos.record();
+        let history = record.notes.as_ref();
+        history.is_some_and(StartHistory::was_told_to_create) && record.own_data_claim().is_none()
     }
 
     /// Forgets that the local server has run, on an operator's word that it has no data.

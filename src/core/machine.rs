@@ -11,6 +11,7 @@ mod peer_view;
 mod persist;
 mod refresh_schedule;
 mod rpc_dispatch;
+mod seat_requests;
 mod server_liveness;
 mod view_refresh;
 mod voter_succession;
@@ -26,6 +27,7 @@ use std::{
 use bytes::Bytes;
 use rand::{SeedableRng as _, rngs::StdRng};
 
+pub use self::seat_requests::SeatReport;
 use self::{
     change_urgency::MAX_EAGERLY_REFRESHED_MEMBERS,
     follower_summary::FollowerSummary,
@@ -55,9 +57,10 @@ use crate::{
     mode::VoterSource,
     node::NodeId,
     quorum::Quorum,
+    roster::Roster,
     succession::{
         Intent, InventoryRequest, Participation, Succession, SuccessionMessage, SuccessionRecord,
-        SuccessionRequest, VoterListReport,
+        SuccessionRequest,
     },
     wire::{EncryptionStatus, KeyChange, KeyState, Keyring},
 };
@@ -105,11 +108,11 @@ struct SeedState {
     is_address_pending: bool,
 }
 
-/// The agents' own list of voters, and the description of the list that counts.
+/// The agents' own list of voters, and the roster that follows from it.
 #[derive(Debug)]
 struct VoterState {
     succession: Succession,
-    report: VoterListReport,
+    roster: Roster,
 }
 
 impl Machine {
@@ -170,7 +173,7 @@ impl Machine {
             rpc,
             voters: VoterState {
                 succession,
-                report: VoterListReport::default(),
+                roster: Roster::default(),
             },
             events: VecDeque::new(),
         };
@@ -416,7 +419,7 @@ impl Machine {
         };
         !member.status.is_active()
             && !cluster.has_voter(member.id)
-            && self.voters.report.source == VoterSource::Agents
+            && self.voters.roster.source == VoterSource::Agents
     }
 
     /// Returns the bootstrap state machine, so that the caller can pass it the local server's data status and voter
@@ -694,10 +697,7 @@ impl Machine {
     ) {
         self.voters.succession.start(participation, stored, seed);
 
-        let has_own_state = matches!(
-            participation,
-            Participation::Voter | Participation::Successor
-        ) && self.bootstrap.fault().is_none();
+        let has_own_state = participation.votes() && self.bootstrap.fault().is_none();
         if has_own_state
             && self.bootstrap.attestation() == Attestation::Silent
             && let Some(report) = self.bootstrap.stored_report()
@@ -743,8 +743,8 @@ impl Machine {
     }
 
     /// Returns whose list of voters the quorum counts, and what is known about changes to it.
-    pub fn voter_list(&self) -> &VoterListReport {
-        &self.voters.report
+    pub fn roster(&self) -> &Roster {
+        &self.voters.roster
     }
 
     /// Returns what the succession needs to know from the platform before it can start a new voter list.

@@ -60,10 +60,12 @@ codes! {
         "Run `config reload` to see the error";
     StateUnsaved = "state_unsaved", "The agent cannot store a fact that guards the server's data",
         "Free space in `--state-dir`, or repair its disk";
+    CopiesMissing = "copies_missing", "The server in a seat has not reported data",
+        "Start it, and have it [report its data](../how-to/own-server.md) once it has a copy";
     CrashLoop = "crash_loop", "A server exits after each start",
         "Read the server's log";
-    CreatorMissing = "creator_missing", "No server has reported data, and the agents cannot tell whether a host may create the cluster",
-        "Let a server that has data [report it](../how-to/own-server.md#if-no-host-creates-the-cluster), or run `bootstrap create` if none has";
+    CreatorMissing = "creator_missing", "The cluster of a server that starts from its seat is not known to be created",
+        "Start the servers that the message names; see [If no host creates the cluster](../how-to/own-server.md#if-no-host-creates-the-cluster)";
     DataDiffers = "data_differs", "The members of an etcd cluster hold different data, or a change waits because they do",
         "Keep all data, and see [Voters with different data](../how-to/runbook.md#voters-with-different-data)";
     DataDiverged = "data_diverged", "A server's data may have writes that the recovered cluster lacks, so it is not moved aside",
@@ -72,6 +74,8 @@ codes! {
         "Mount the data if it still exists; otherwise the voter must be replaced";
     DataReassigned = "data_reassigned", "A server is not added or removed, because Chronik would reassign the partitions without their messages",
         "See [Change the size](../servers/chronik.md#change-the-size)";
+    DataRefused = "data_refused", "A server's data belongs to another cluster, or to a member that may still run elsewhere",
+        "Read the reason in that server's log";
     DataUnavailable = "data_unavailable", "A stream, queue or partition has no leader, or its only server is down",
         "Start the servers that hold it";
     DataUnreadable = "data_unreadable", "A server's data cannot be read",
@@ -138,6 +142,8 @@ codes! {
         "Correct the file that the message names";
     NoContact = "no_contact", "This agent reaches no other agent, or too few voters",
         "Check the seeds, the gossip port and the gossip key";
+    NoCopy = "no_copy", "The seats have had data, and none has any now",
+        "Start a server on a disk that has the data, or [create an empty cluster](../how-to/own-server.md#if-no-host-creates-the-cluster)";
     NoLeader = "no_leader", "There is no leader",
         "Check that a majority of the servers can reach each other";
     NonVoterDown = "non_voter_down", "A server with data but without a vote does not respond",

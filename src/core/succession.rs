@@ -4,13 +4,14 @@
 //! makes a server bootstrap, and any list from a server takes precedence.
 //!
 //! One Paxos instance decides each single change. A voter that is gone is removed before its successor is added, and
-//! one that is stopping is removed afterwards. `machine/voter_succession` puts the result into the published cluster,
+//! one that is stopping is removed afterwards. `roster` combines the result with the servers' reports,
 //! from which the quorum, the status and the expiry of members follow.
 //!
 //! - `evidence` says what shows that a member is gone, and what that permits. `departures` applies it to the voters.
 //!   `intent`, `policy` and `schedule` choose the ballots.
-//! - `seats` orders and numbers the voters, `creator` chooses the host that creates the server's cluster, and `peers`
-//!   applies both to one node's view.
+//! - `seats` orders and numbers the voters, `content` says which of them have data, and `heirs` returns data to its seat.
+//!   `creator` chooses the host that creates the server's cluster. `peers`, `seat_changes` and `data_problem` apply these
+//!   to one node's view.
 //! - `renewal` starts a new list without a live majority, from the inventories that `operator/cloud/inventory` takes.
 //!   `restart` does so on an operator's word, or if only the agents' state was lost.
 //! - `voter_hosts` remembers the current voters' instances for that, and nothing about earlier ones.
@@ -21,9 +22,12 @@
 mod abandoned;
 mod announcement;
 mod consensus;
+mod content;
 mod creator;
+mod data_problem;
 mod departures;
 mod evidence;
+mod heirs;
 mod inquiry;
 mod intent;
 mod inventory;
@@ -33,10 +37,12 @@ mod notes;
 mod peers;
 mod policy;
 mod renewal;
-mod report;
 mod restart;
 mod schedule;
+mod seat_changes;
 mod seats;
+mod server_requests;
+mod summary;
 mod view;
 mod voter_hosts;
 mod voter_list;
@@ -52,33 +58,35 @@ use self::{
     announcement::Readiness,
     consensus::{Body, Consensus, DurableState, Message, Outgoing, Vote},
     departures::Departures,
+    heirs::Presented,
     inquiry::Inquiry,
-    intent::CreatorOrder,
     notes::Notes,
     peers::Seating,
     policy::{Policy, target_size},
     renewal::{Renewal, RenewalView},
     schedule::{BallotSchedule, Proposal},
+    seat_changes::LATER_TURN,
     seats::Seats,
     voter_list::{VoterList, Voters},
 };
 pub use self::{
     announcement::{announced_ip, announced_voters},
     creator::Asker,
+    data_problem::DataProblem,
     departures::{has_quorum_after_retirements, is_retirement_known},
     evidence::{Consequence, Departure, digest},
+    heirs::DataIdentity,
     intent::{Participation, SuccessionRequest},
     inventory::{Inventory, InventoryRequest},
     notes::Obstacle,
-    peers::{CreatorRefused, MissingCreator, NoPeers, Peer, PeerStatus, Peers},
+    peers::{CreatorRefused, NoPeers, Peer, PeerStatus, Peers},
     policy::{replaces_voters, seeks_vote, unlisted_hosts, waiting_hosts},
     renewal::RenewalRefused,
-    report::VoterListReport,
     voter_hosts::VoterHosts,
 };
 pub(crate) use self::{intent::Intent, view::SuccessionView};
 use crate::{
-    bootstrap::{Attestation, Cluster, ClusterId, DataLoss, DisplayList, InitialConfig, ServerUse},
+    bootstrap::{Attestation, Cluster, ClusterId, DisplayList, InitialConfig, StartHistory, Voter},
     membership::{Member, Membership, ReservedTag},
     node::NodeId,
 };
@@ -86,9 +94,6 @@ use crate::{
 /// The longest time for which a stopping voter waits to be relieved. With the leave that follows, it fits into the 30
 /// seconds that Kubernetes and ECS allow.
 pub const HANDOVER_TIMEOUT: Duration = Duration::from_secs(25);
-/// The turn in which a voter settles a ballot that it has accepted, because the proposer seems to be gone. Otherwise the
-/// next ballot, however much later, would have to carry out that outdated change.
-const SETTLE_TURN: u32 = 2;
 /// The longest time that a ballot for an operator's choice of the creator may take to begin.
 pub const CREATOR_ORDER_TIMEOUT: Duration = Duration::from_secs(8);
 /// Time after which a host that the platform does not list is no longer new, but lacks its tag.
@@ -103,6 +108,8 @@ pub struct SuccessionRecord {
     cluster_id: ClusterId,
     #[serde(flatten)]
     state: DurableState,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    presented: Option<Presented>,
     /// Stored in a file of its own, which release 0.6.0 ignores.
     #[serde(skip)]
     pub hosts: VoterHosts,
@@ -160,6 +167,7 @@ pub(crate) struct Succession {
     departures: Departures,
     end_check: EndCheck,
     hosts: VoterHosts,
+    presented: Option<Presented>,
     inquiry: Inquiry,
     /// Set while this node leads the start of a new list.
     renewal: Option<Renewal>,
@@ -183,6 +191,7 @@ impl Succession {
             departures: Departures::default(),
             end_check: EndCheck::default(),
             hosts: VoterHosts::default(),
+            presented: None,
             inquiry: Inquiry::default(),
             renewal: None,
             new_until: None,
@@ -208,18 +217,18 @@ impl Succession {
             let consensus = Consensus::new(self.me, record.state.clone());
             self.current = Some((record.cluster_id, consensus));
             self.hosts = record.hosts.clone();
+            self.presented = record.presented;
         }
     }
 
     /// Returns true if this node has a vote that another host can take.
     pub(crate) fn can_hand_over(&self, view: &SuccessionView<'_>) -> bool {
-        let Some(list) = self.consensus().map(Consensus::list) else {
+        let Some(policy) = self.policy(view) else {
             return false;
         };
-        let policy = self.policy(list, view);
         self.intent.is_eager()
             && self.may_vote(view)
-            && list.voters.contains(&self.me)
+            && self.is_voter()
             && !policy.is_full(&self.me)
             && policy.can_relieve()
     }
@@ -253,60 +262,19 @@ impl Succession {
         )
     }
 
+    /// Returns true if the agents' list has exactly these `voters`.
+    pub(crate) fn has_voters(&self, voters: &[Voter]) -> bool {
+        self.consensus().is_some_and(|consensus| {
+            let chosen = &consensus.list().voters;
+            let is_chosen = |voter: &Voter| voter.id.is_some_and(|id| chosen.contains(&id));
+            voters.len() == chosen.len() && voters.iter().all(is_chosen)
+        })
+    }
+
     /// Returns true if the voters have chosen a host to create the server's cluster.
     pub(crate) fn has_creator(&self) -> bool {
         let seats = self.consensus().and_then(Consensus::seats);
         seats.is_some_and(|seats| seats.creation.creator.is_some())
-    }
-
-    /// Returns true if this node is the creator, and a live majority would know of another.
-    pub(crate) fn is_confirmed_creator(&self, view: &SuccessionView<'_>) -> bool {
-        self.seating(view)
-            .is_some_and(|seating| seating.is_confirmed_creator())
-    }
-
-    /// Returns the answer to a request for the peers.
-    pub(crate) fn peers(
-        &self,
-        asker: Asker,
-        view: &SuccessionView<'_>,
-        now: Instant,
-    ) -> Result<Peers, NoPeers> {
-        let seating = self.seating(view).ok_or(NoPeers::ListedByServer)?;
-
-        // The seats end with the first change that a server makes to its own list.
-        let listed = view.bootstrap.current_cluster();
-        let is_unchanged = listed.is_some_and(|cluster| {
-            let voters = &seating.policy.list.voters;
-            cluster.voters.len() == voters.len() && voters.iter().all(|id| cluster.has_voter(*id))
-        });
-        if view.is_listed_by_server && !is_unchanged {
-            return Err(NoPeers::ListedByServer);
-        }
-        if view.is_listed_by_server {
-            return seating.answer(Asker::Observer, now);
-        }
-        seating.answer(asker, now)
-    }
-
-    /// Makes this node ask for the role of creator, on an operator's word that no server has data.
-    pub(crate) fn order_creation(
-        &mut self,
-        loss: DataLoss,
-        view: &SuccessionView<'_>,
-        now: Instant,
-    ) -> Result<(), CreatorRefused> {
-        let seating = match self.seating(view) {
-            Some(seating) if !view.is_listed_by_server => seating,
-            Some(_) | None => return Err(NoPeers::ListedByServer.into()),
-        };
-        seating.check_order(loss, now)?;
-
-        self.intent.creator.order = Some(CreatorOrder {
-            replaces: seating.seats.creation,
-            until: now + CREATOR_ORDER_TIMEOUT,
-        });
-        Ok(())
     }
 
     /// Starts a new list, on an operator's word that the voters which are down or `silent` are permanently gone. Returns
@@ -384,16 +352,6 @@ impl Succession {
             .is_some_and(|consensus| consensus.list().is_restarted())
     }
 
-    /// Returns the voter whose `current_agent` is this node, unless this node has a vote of its own.
-    pub(crate) fn predecessor(&self, current_agent: impl Fn(NodeId) -> NodeId) -> Option<NodeId> {
-        if self.is_voter() {
-            return None;
-        }
-
-        let mut voters = self.consensus()?.list().voters.iter().copied();
-        voters.find(|voter| current_agent(*voter) == self.me)
-    }
-
     /// Returns the value of this node's [`ReservedTag::Successor`].
     pub(crate) fn readiness(&self) -> Option<&'static str> {
         let is_unfit = self.intent.is_held_back && !self.is_voter();
@@ -423,28 +381,32 @@ impl Succession {
     }
 
     /// Returns the value of this node's [`ReservedTag::VoterNotes`].
-    pub(crate) fn notes(&self, view: &SuccessionView<'_>) -> Option<String> {
+    pub(crate) fn notes(&self, view: &SuccessionView<'_>, now: Instant) -> Option<String> {
         if !self.may_vote(view) {
             return None;
         }
 
-        let list = self.consensus()?.list();
+        let seating = self.seating(view)?;
+        let policy = seating.policy;
+        let is_voter = self.is_voter();
         // A voter that is leaving permanently is announced while it is still alive.
         let lacks_voter = !self.departures.gone.is_empty()
-            || self.policy(list, view).live_voters().count() < list.voters.len();
-        let server = if self.is_voter() {
-            view.bootstrap.server_use(view.cluster.id)
-        } else {
-            ServerUse::Unused
-        };
-        // A server with data reports that before it asks for its peers.
-        let is_empty =
-            self.intent.creator.awaits_seat && view.bootstrap.attestation() == Attestation::Silent;
+            || policy.live_voters().count() < policy.list.voters.len();
+        let history = view.bootstrap.start_history(view.cluster.id);
+        let claim = seating.claim(now);
+        let has_only_asked =
+            self.intent.server.has_asked && view.bootstrap.attestation() == Attestation::Silent;
+
         let notes = Notes {
-            server,
-            has_empty_server: is_empty && !self.is_voter() && lacks_voter,
+            has_polled: is_voter && history.is_some_and(StartHistory::has_given_decision),
+            awaits_creator: is_voter
+                && self.intent.server.waits_until.is_some()
+                && !seating.seats.creation.may_have_data,
+            has_empty_server: has_only_asked && claim == Ok(None) && !is_voter && lacks_voter,
+            has_refused_data: claim.is_err(),
+            heir_of: claim.ok().flatten().filter(|_ordinal| !is_voter),
             gone: self.departures.gone.clone(),
-            keeps_voters: lacks_voter && self.is_voter() && self.intent.replace_after.is_none(),
+            keeps_voters: lacks_voter && is_voter && self.intent.replace_after.is_none(),
             is_retiring: self.intent.is_retiring,
             awaits_listing: self.new_until.is_some(),
             obstacle: self
@@ -453,40 +415,6 @@ impl Succession {
                 .and_then(|renewal| renewal.obstacle.clone()),
         };
         notes.encode()
-    }
-
-    /// Adds the state of the agents' own list to `report`.
-    pub(crate) fn describe(&self, view: &SuccessionView<'_>, report: &mut VoterListReport) {
-        let Some(list) = self.consensus().map(Consensus::list) else {
-            return;
-        };
-        let policy = self.policy(list, view);
-
-        report.target_size = policy.target_size;
-        report.is_restarted = list.is_restarted();
-        report.generation = list.index / voter_list::INDEX_LEAP;
-        report.lacks_majority = !policy.has_live_majority();
-        report.replace_after = self.intent.replace_after;
-        report.has_had_server = view.has_had_server;
-        report.missing_creator = self
-            .seating(view)
-            .and_then(|seating| seating.missing_creator());
-
-        for voter in list.voters.iter().filter(|voter| !policy.is_live(voter)) {
-            if policy.is_full(voter) {
-                report.missing_with_data.insert(*voter);
-            }
-            report.may_miss_last_copy |= policy.may_have_last_copy(voter);
-            if let Some(instance) = self.hosts.instance_of(voter) {
-                report.missing_instances.insert(*voter, instance.to_owned());
-            }
-        }
-        for member in view.membership.active() {
-            let announced = announcement::list_of(member, view.cluster.id);
-            if announced.is_some_and(|theirs| theirs.is_rival_of(list)) {
-                report.rivals.push(member.name.to_string());
-            }
-        }
     }
 
     /// Returns those of the `rivals` that have ended. If this node's own cluster may be one, it asks the platform.
@@ -527,6 +455,7 @@ impl Succession {
             self.schedule.cancel();
             self.departures = Departures::default();
             self.new_until = None;
+            self.intent.server.waits_until = None;
             self.inquiry = Inquiry::default();
             self.renewal = None;
             return;
@@ -551,9 +480,7 @@ impl Succession {
             self.process(from, message, view, now);
         }
         self.deliver_own_messages(view, now);
-        if let Some(predecessor) = view.predecessor {
-            self.intent.inherit_vote(self.me, predecessor, now);
-        }
+        self.review_requests(view, now);
         self.propose_if_due(view, now);
 
         self.record_hosts(view);
@@ -683,6 +610,7 @@ impl Succession {
             self.inquiry.poll_timeout(),
             self.end_check.retry_at,
             self.new_until,
+            self.intent.server.waits_until,
             renewal,
         ];
         deadlines.into_iter().flatten().min()
@@ -699,10 +627,18 @@ impl Succession {
         let state = consensus.state();
 
         // The initial state need not be stored, because it follows from the cluster's initial members.
-        let is_initial = state.list.index == 0 && state.promised.is_none() && self.hosts.is_empty();
-        let is_stored = self
-            .stored_record(*cluster_id)
-            .is_some_and(|record| record.state == *state && record.hosts == self.hosts);
+        let is_initial = state.list.index == 0
+            && state.promised.is_none()
+            && self.hosts.is_empty()
+            && self.presented.is_none()
+            && self
+                .stored_record(*cluster_id)
+                .is_none_or(|record| record.presented.is_none());
+        let is_stored = self.stored_record(*cluster_id).is_some_and(|record| {
+            record.state == *state
+                && record.hosts == self.hosts
+                && record.presented == self.presented
+        });
         if is_initial || is_stored {
             return None;
         }
@@ -710,6 +646,7 @@ impl Succession {
             node: self.me,
             cluster_id: *cluster_id,
             state: state.clone(),
+            presented: self.presented,
             hosts: self.hosts.clone(),
         })
     }
@@ -784,31 +721,35 @@ impl Succession {
         self.current = Some((cluster.id, Consensus::new(self.me, state)));
     }
 
-    fn policy<'a>(&self, list: &'a VoterList, view: &SuccessionView<'a>) -> Policy<'a> {
-        Policy {
-            list,
-            target_size: target_size(list, view.cluster, view.membership),
-            membership: view.membership,
-            bootstrap: view.bootstrap,
-            cluster_id: view.cluster.id,
-            started: self.started,
-        }
-    }
-
     /// Returns the last seats that this node knows, with its view of their holders.
     fn seating<'a>(&'a self, view: &'a SuccessionView<'a>) -> Option<Seating<'a>> {
+        let policy = self.policy(view)?;
+        Some(Seating {
+            me: self.me,
+            seats: policy.seats,
+            policy,
+            intent: &self.intent.server,
+            presented: self.presented,
+            view,
+        })
+    }
+
+    fn policy<'a>(&'a self, view: &SuccessionView<'a>) -> Option<Policy<'a>> {
         let (cluster_id, consensus) = self.current.as_ref()?;
         if *cluster_id != view.cluster.id {
             return None;
         }
 
-        Some(Seating {
-            me: self.me,
+        let list = consensus.list();
+        Some(Policy {
+            list,
             seats: consensus.state().seats.as_ref()?,
-            policy: self.policy(consensus.list(), view),
             hosts: &self.hosts,
-            intent: &self.intent.creator,
-            view,
+            target_size: target_size(list, view.cluster, view.membership),
+            membership: view.membership,
+            bootstrap: view.bootstrap,
+            cluster_id: view.cluster.id,
+            started: self.started,
         })
     }
 
@@ -846,9 +787,9 @@ impl Succession {
     /// Returns true if `message` begins a ballot that builds on `seats`, and this node's are better derived.
     fn has_better_seats_for(&self, message: &Message, seats: Option<&Seats>) -> bool {
         let own = self.consensus().and_then(Consensus::seats);
-        let is_better = own
-            .zip(seats)
-            .is_some_and(|(own, theirs)| own.index == theirs.index && own < theirs);
+        let is_better = own.zip(seats).is_some_and(|(own, theirs)| {
+            own.index == theirs.index && own.without_contents() < theirs.without_contents()
+        });
         is_better && matches!(message.body, Body::Prepare(_))
     }
 
@@ -864,11 +805,7 @@ impl Succession {
     }
 
     fn may_vote(&self, view: &SuccessionView<'_>) -> bool {
-        let takes_part = matches!(
-            self.intent.participation,
-            Participation::Voter | Participation::Successor
-        );
-        takes_part && view.may_change
+        self.intent.participation.votes() && view.may_change
     }
 
     /// Adopts `list` if it is later than this node's, and `from`, which reports that it has been chosen, can be
@@ -896,10 +833,16 @@ impl Succession {
                 .accepted
                 .as_ref()
                 .is_some_and(|vote| vote.voters == list.voters);
+        let is_live = |id: &NodeId| {
+            view.membership
+                .members
+                .get(id)
+                .is_some_and(|it| it.status.is_active())
+        };
         let is_trusted = view.has_key
             || state.list.voters.contains(&from)
             || is_own_vote
-            || (is_later && !self.policy(&state.list, view).has_live_majority())
+            || (is_later && !state.list.has_majority(is_live))
             || (list.is_restarted() && is_announced_by_listed_majority(list, view));
         let Some((_, consensus)) = &mut self.current else {
             return;
@@ -945,13 +888,14 @@ impl Succession {
             return;
         }
 
-        let Some(list) = self.consensus().map(|consensus| consensus.list().clone()) else {
+        let Some(policy) = self.policy(view) else {
             return;
         };
-        let policy = self.policy(&list, view);
+        let list = policy.list.clone();
         if let Body::Prepare(vote) = &message.body
             && message.list == list
-            && !(policy.agrees(from, &vote.voters, now) && self.agrees_to_seats(from, vote, view))
+            && !(policy.agrees(from, &vote.voters, now)
+                && self.agrees_to_seats(from, vote, view, now))
         {
             self.deferred = Some((from, message));
             return;
@@ -967,9 +911,9 @@ impl Succession {
         let Some((_, consensus)) = &mut self.current else {
             return;
         };
-        // The policy decides whether this node consents to a proposed change. An acceptance that completes a majority
+        // A change to which this node does not consent has been deferred above. An acceptance that completes a majority
         // makes the consensus adopt the new list.
-        let replies = consensus.handle(from, message, |next| policy.agrees(from, next, now));
+        let replies = consensus.handle(from, message, |_next| true);
 
         if consensus.list().voters != list.voters {
             self.on_new_list(view.membership);
@@ -981,9 +925,15 @@ impl Succession {
     }
 
     /// A vote that was stored before 0.9.0 has no seats, and a later ballot may have to propose it again.
-    fn agrees_to_seats(&self, proposer: NodeId, vote: &Vote, view: &SuccessionView<'_>) -> bool {
+    fn agrees_to_seats(
+        &self,
+        proposer: NodeId,
+        vote: &Vote,
+        view: &SuccessionView<'_>,
+        now: Instant,
+    ) -> bool {
         match (&vote.seats, self.seating(view)) {
-            (Some(seats), Some(seating)) => seating.agrees(proposer, &vote.voters, seats),
+            (Some(seats), Some(seating)) => seating.agrees(proposer, &vote.voters, seats, now),
             (None, _) | (_, None) => true,
         }
     }
@@ -1009,18 +959,16 @@ impl Succession {
     fn record_hosts(&mut self, view: &SuccessionView<'_>) {
         let is_needed = !self.hosts.is_empty() || self.may_vote(view);
 
-        if is_needed && let Some((_, consensus)) = &self.current {
-            self.hosts.update(&consensus.list().voters, view.membership);
+        if is_needed && let Some(holders) = self.policy(view).map(|policy| policy.holders()) {
+            self.hosts.update(&holders, view.membership);
         }
     }
 
     fn assess_departures(&mut self, view: &SuccessionView<'_>, now: Instant) {
-        self.departures = match self.consensus() {
-            Some(consensus) if self.is_voter() && self.may_vote(view) => {
-                let policy = self.policy(consensus.list(), view);
+        self.departures = match self.policy(view) {
+            Some(policy) if self.is_voter() && self.may_vote(view) => {
                 let timeout = self.intent.replace_after;
-                self.departures
-                    .assess(&policy, &self.hosts, view, timeout, now)
+                self.departures.assess(&policy, view, timeout, now)
             }
             Some(_) | None => Departures::default(),
         };
@@ -1049,16 +997,15 @@ impl Succession {
 
     /// Returns true if this node could ask the platform about a missing voter, but does not know its host.
     fn has_untraceable_voter(&self, view: &SuccessionView<'_>) -> bool {
-        let Some(list) = self.consensus().map(Consensus::list) else {
+        let Some(policy) = self.policy(view) else {
             return false;
         };
 
-        let policy = self.policy(list, view);
         let is_untraceable =
             |voter| !policy.is_live(voter) && self.hosts.instance_of(voter).is_none();
         self.own_scope(view.membership).is_some()
             && self.may_vote(view)
-            && list.voters.iter().any(is_untraceable)
+            && policy.list.voters.iter().any(is_untraceable)
     }
 
     fn answer_inquiry(&mut self, from: NodeId) {
@@ -1075,8 +1022,7 @@ impl Succession {
         if !self.intent.is_eager() || view.has_had_server || !self.may_vote(view) {
             return None;
         }
-        self.policy(self.consensus()?.list(), view)
-            .renewed_by(self.me)
+        self.policy(view)?.renewed_by(self.me)
     }
 
     fn update_renewal(&mut self, view: &SuccessionView<'_>, now: Instant) {
@@ -1103,11 +1049,11 @@ impl Succession {
             .poll_ballot(&proposal, servers, &mut self.rng, now);
         if is_due
             && let Some(seating) = self.seating(view)
-            && let (seats, witnesses) = seating.proposal(&proposal.voters, now)
+            && let seats = seating.proposal(&proposal.voters, now)
             && let Some((_, consensus)) = &mut self.current
         {
             let nonce = self.rng.next_u64();
-            let requests = consensus.propose(proposal.voters, Some(seats), witnesses, nonce);
+            let requests = consensus.propose(proposal.voters, Some(seats), nonce);
             self.hold(requests);
             self.deliver_own_messages(view, now);
         }
@@ -1115,31 +1061,32 @@ impl Succession {
 
     /// Returns the change that this node wants, if it may vote and a majority of the voters is alive.
     fn next_proposal(&self, view: &SuccessionView<'_>, now: Instant) -> Option<Proposal> {
-        let state = self.consensus()?.state();
-        let policy = self.policy(&state.list, view);
+        let seating = self.seating(view)?;
+        let policy = seating.policy;
 
         // A node that is stopping might be gone before it has told the others of the result.
         if self.intent.is_stopping || !self.may_vote(view) || !policy.has_live_majority() {
             return None;
         }
-        let seating = self.seating(view)?;
-        if let Some(proposal) = self.intent.proposal(self.me, &policy, seating.seats, now) {
+        // Data that is refused would make a useless voter.
+        let wants_change =
+            self.is_voter() || self.intent.request.is_some() || seating.claim(now).is_ok();
+        if wants_change && let Some(proposal) = self.intent.proposal(self.me, &policy, now) {
             return Some(proposal);
         }
 
-        let with_same_voters = |turn| Proposal {
-            voters: state.list.voters.clone(),
+        // A vote that this node has accepted, but that has not led to a new list, belongs to a ballot that may have
+        // been interrupted. Proposing the current voters again settles that ballot. Otherwise the next one, however much
+        // later, would have to carry out that outdated change.
+        let has_open_vote = self.consensus()?.state().accepted.is_some();
+        let turn = seating
+            .turn_for_change(now)
+            .or(has_open_vote.then_some(LATER_TURN))?;
+        Some(Proposal {
+            voters: policy.list.voters.clone(),
             earliest: self.started,
             turn,
-        };
-        if seating.wanted_creation(now).is_some() {
-            return Some(with_same_voters(0));
-        }
-
-        // A vote that this node has accepted, but that has not led to a new list, belongs to a ballot that may have
-        // been interrupted. Proposing the current voters again settles that ballot.
-        let is_due = state.accepted.is_some() || seating.is_outdated();
-        is_due.then(|| with_same_voters(SETTLE_TURN))
+        })
     }
 }
 

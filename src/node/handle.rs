@@ -294,8 +294,8 @@ impl Handle {
     }
 
     /// Returns whose list of voters counts.
-    pub(crate) fn voter_list(&self) -> chronik_core::succession::VoterListReport {
-        self.snapshot().voter_list.clone()
+    pub(crate) fn roster(&self) -> chronik_core::roster::Roster {
+        self.snapshot().roster.clone()
     }
 
     /// Returns the change index of the planners' verdict.

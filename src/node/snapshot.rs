@@ -15,7 +15,7 @@ use chronik_core::{
     mode::ServerSigns,
     node::{ClusterName, Epoch, NodeId},
     quorum::Quorum,
-    succession::VoterListReport,
+    roster::Roster,
     view::View,
 };
 use chronik_os::quota::QuotaUsage;
@@ -148,7 +148,7 @@ pub struct Snapshot {
     /// The agent version of each member.
     pub versions: Arc<MemberVersions>,
     /// Whose list of voters counts.
-    pub voter_list: VoterListReport,
+    pub roster: Roster,
 }
 
 impl Snapshot {

@@ -2,6 +2,8 @@
 //!
 //! `voters replace` and `voters add` make these checks, and so does the status before it suggests either command.
 
+use std::collections::BTreeSet;
+
 use chronik_core::{
     bootstrap::Cluster,
     membership::{Member, Membership},
@@ -19,6 +21,8 @@ pub struct SeatChange<'a> {
     pub quorum: &'a Quorum,
     /// The number of voters that the agents aim for.
     pub size: usize,
+    /// The voters whose seats may have the last copy of the data, unless the operator accepts its loss.
+    pub last_copies: &'a BTreeSet<NodeId>,
     /// The members that nothing reaches at their advertised address. A vote of theirs would never count.
     pub unreachable: &'a [NodeId],
 }
@@ -42,6 +46,8 @@ pub enum Refusal {
          new one"
     )]
     NoSuccessor(String),
+    #[error("{0} may have the last copy of the data: bring it back, or add --i-will-lose-data")]
+    LastCopy(String),
     #[error("{0} cannot be reached at its address: correct its --advertise, or open that port")]
     Unreachable(String),
     #[error("an earlier replacement is unfinished: first run `chronik-agent voters add {0}`")]
@@ -63,7 +69,7 @@ impl SeatChange<'_> {
     /// Plans to replace the voter that `node` names with a waiting host.
     ///
     /// # Errors
-    /// Fails if `node` names no voter or only live ones, if no reachable host is waiting, if an earlier replacement has
+    /// Fails if `node` names no voter or only live ones, if that may have the last copy, if no reachable host is waiting, if an earlier replacement has
     /// left the cluster short of a voter, or without a quorum.
     pub fn plan_replacement(&self, node: &str) -> Result<Plan, Refusal> {
         let named_voters = self.voters_named(node);
@@ -79,6 +85,10 @@ impl SeatChange<'_> {
         let Some(predecessor) = named_voters.into_iter().find(|id| !is_alive(id)) else {
             return Err(Refusal::Alive(node.to_owned()));
         };
+
+        if self.last_copies.contains(&predecessor) {
+            return Err(Refusal::LastCopy(node.to_owned()));
+        }
 
         // Unreachable hosts and possible clients come last, and otherwise this host first, because `false` sorts before
         // `true`. A waiting host is a live agent with the role `server` that is not a voter.

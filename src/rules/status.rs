@@ -18,6 +18,7 @@ mod local_problems;
 mod pending_recovery;
 mod problem;
 mod reason_advice;
+mod seat_data;
 mod service_problems;
 mod services;
 mod situation;
@@ -84,7 +85,7 @@ pub enum Health {
     Degraded,
     /// The cluster has not formed yet.
     Forming,
-    /// There is no quorum, writes fail, or an operator must resolve a conflict.
+    /// There is no quorum or no data, writes fail, or an operator must resolve a conflict.
     Unavailable,
 }
 
@@ -101,7 +102,9 @@ pub fn assess(facts: &Facts<'_>) -> Status {
     // Problems decide the health only of a cluster that works. `Unconfirmed` means that writes have just committed but
     // the checks now fail, so that cluster still counts as available.
     let is_degraded = problems.iter().any(|problem| problem.degrades);
+    let has_no_copy = problems.iter().any(|problem| problem.code == Code::NoCopy);
     let health = match situation.phase {
+        Phase::Quorate if has_no_copy => Health::Unavailable,
         Phase::Forming => Health::Forming,
         Phase::Unconfirmed => Health::Degraded,
         Phase::DiscoveryOnly | Phase::Quorate if is_degraded => Health::Degraded,
@@ -114,7 +117,8 @@ pub fn assess(facts: &Facts<'_>) -> Status {
         | Phase::Unreached => Health::Unavailable,
     };
 
-    let is_available = matches!(situation.phase, Phase::Quorate | Phase::Unconfirmed);
+    let is_available = matches!(health, Health::Healthy | Health::Degraded)
+        && situation.phase != Phase::DiscoveryOnly;
     let local_member = facts.verdict.and_then(|verdict| verdict.member(facts.me));
     Status {
         health,

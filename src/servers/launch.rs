@@ -12,6 +12,7 @@ pub mod error;
 #[cfg(feature = "drivers")]
 pub mod own_settings;
 pub mod restore_journal;
+pub mod seat_file;
 pub mod setting_origin;
 pub mod template;
 pub mod wrapped_command;

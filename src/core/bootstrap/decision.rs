@@ -459,7 +459,16 @@ impl DecisionContext<'_> {
             Some(EmptyServerClass::PossibleDataLoss) => !group.me.voter,
             None => false,
         };
-        if may_reuse_endpoint && let Some(reason) = self.reused_endpoint_reason(cluster, &group) {
+        let reused_endpoint = may_reuse_endpoint
+            .then(|| self.reused_endpoint_reason(cluster, &group))
+            .flatten();
+
+        // A server that starts from its seat is a new member in both cases, because it gets a new ordinal.
+        let has_lost_data = empty_server == Some(EmptyServerClass::PossibleDataLoss);
+        if self.inputs.follows_seats() && (has_lost_data || reused_endpoint.is_some()) {
+            return Decision::Join(group);
+        }
+        if let Some(reason) = reused_endpoint {
             return wait_for(reason);
         }
 
@@ -612,7 +621,7 @@ impl DecisionContext<'_> {
         }
         // Its cluster was created on one host, so this server must not initialise, even if it has lost its data unnoticed.
         let history = self.saved.start_history(cluster_id);
-        if history.is_some_and(|history| history.has_run_from_peers()) {
+        if !is_empty && history.is_some_and(|history| history.has_run_from_peers()) {
             return Decision::Resume(group);
         }
         // Either the cluster is not reported as running yet, and the server may have data or not, or it is running and

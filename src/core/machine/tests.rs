@@ -1022,7 +1022,7 @@ fn change_without_urgency_alters_no_answer() {
         (
             machine.bootstrap_status.clone(),
             machine.quorum.clone(),
-            machine.voters.report.clone(),
+            machine.voters.roster.clone(),
         )
     };
 

@@ -9,13 +9,11 @@ use super::{
     former_host,
     peer_view::{contact, may_vote},
     rpc_dispatch,
-    voter_succession::Surroundings,
+    voter_succession::surroundings,
     zone_of,
 };
 use crate::{
-    bootstrap::{
-        Certificate, Contact, DataLoss, FounderExpectation, SeedCoverage, SeedView, Status,
-    },
+    bootstrap::{Certificate, Contact, FounderExpectation, SeedCoverage, SeedView, Status},
     escape::shown,
     gossip::{self, MetadataTooLarge},
     membership::{
@@ -23,28 +21,15 @@ use crate::{
         held_back::HeldBack,
     },
     membership_rpc::AgentStatusReport,
+    mode::VoterSource,
     node::{Endpoints, NodeId, Role, Tags},
     quorum::Quorum,
-    succession::{
-        Asker, CreatorRefused, Inventory, NoPeers, Peers, RenewalRefused, SuccessionMessage,
-    },
+    roster::Roster,
+    succession::{Inventory, RenewalRefused, SuccessionMessage},
 };
 
 /// Maximum number of servers that an agent pings at once because it must be in direct contact with them to bootstrap.
 const MAX_CONTACTED_SERVERS: usize = 16;
-
-/// Borrows the [`Surroundings`] field by field. Unlike a method, this leaves the succession free to be changed.
-macro_rules! surroundings {
-    ($machine:ident) => {
-        Surroundings {
-            bootstrap: &$machine.bootstrap,
-            membership: &$machine.membership,
-            discovery: &$machine.seeds.discovery,
-            has_key: $machine.gossip.keyring().is_some(),
-            is_duplicate: $machine.duplicate.is_some(),
-        }
-    };
-}
 
 impl Machine {
     /// Stops advertising the local server as either up or down, because the driver cannot determine its state.
@@ -332,74 +317,6 @@ impl Machine {
         view.is_some_and(|view| self.voters.succession.can_hand_over(&view))
     }
 
-    /// Answers a request for this host's seat and peers. If the cluster needs a creator, this node applies for the role.
-    /// Unless [`Self::is_answer_durable`], an [`Asker::Server`] must get the peers only after the next write.
-    pub fn ask_for_peers(&mut self, asker: Asker, now: Instant) -> Result<Peers, NoPeers> {
-        let view = surroundings!(self).view_for_server(&self.voters.succession)?;
-        let answer = self.voters.succession.peers(asker, &view, now);
-        if asker == Asker::Observer {
-            return answer;
-        }
-
-        let intent = &mut self.voters.succession.intent.creator;
-        match &answer {
-            Ok(_) => {
-                intent.has_asked = true;
-                intent.awaits_ballot = false;
-            }
-            Err(NoPeers::ChoosingCreator) => intent.awaits_ballot = true,
-            Err(NoPeers::AwaitingCreator(_)) => intent.has_asked = true,
-            Err(NoPeers::NoSeat(_) | NoPeers::NoQuorum) => intent.awaits_seat = true,
-            Err(_) => return answer,
-        }
-
-        if let Ok(peers) = &answer
-            && asker == Asker::Server
-        {
-            self.bootstrap
-                .record_peers_given(peers.cluster_id, peers.create, now);
-        }
-        self.refresh_tracker.mark_outdated();
-        answer
-    }
-
-    /// Checks the first report of data after an answer. If that answer has named this host as the creator, its server
-    /// creates the cluster next, so the answer must still hold.
-    ///
-    /// # Errors
-    /// Fails if another host has become the creator, or may have.
-    pub fn check_creation(&self) -> Result<(), NoPeers> {
-        if !self.bootstrap.is_about_to_create() {
-            return Ok(());
-        }
-
-        let succession = &self.voters.succession;
-        match surroundings!(self).view_for_server(succession) {
-            Ok(view) if succession.is_confirmed_creator(&view) => Ok(()),
-            Ok(_) | Err(_) => Err(NoPeers::NoLongerCreator),
-        }
-    }
-
-    /// Returns true if the record on disk shows that the local server may have started, and whether as the creator.
-    pub fn is_answer_durable(&self, peers: &Peers) -> bool {
-        self.bootstrap.has_saved_start(peers.cluster_id)
-            && (!peers.create || self.bootstrap.is_durable())
-    }
-
-    /// Asks the voters to make this host the creator, on an operator's word that no server has data.
-    ///
-    /// # Errors
-    /// Fails without a seat or a quorum. Unless `loss` allows it, it also fails if a voter has reported data, or if
-    /// another live voter is the creator.
-    pub fn order_creation(&mut self, loss: DataLoss, now: Instant) -> Result<(), CreatorRefused> {
-        let view = surroundings!(self).view_for_server(&self.voters.succession)?;
-        let cluster_id = view.cluster.id;
-        self.voters.succession.order_creation(loss, &view, now)?;
-
-        self.bootstrap().forget_server_starts(cluster_id, now);
-        Ok(())
-    }
-
     /// Gives the seats of a lost majority to the waiting hosts, on an operator's word that it is permanently gone.
     /// Returns false, and changes nothing, if most voters are alive.
     ///
@@ -483,7 +400,7 @@ impl Machine {
 
         let announcement = self.voters.succession.announcement();
         let seats = self.voters.succession.announced_seats();
-        let notes = view.and_then(|view| self.voters.succession.notes(&view));
+        let notes = view.and_then(|view| self.voters.succession.notes(&view, now));
         let tags = [
             (ReservedTag::VoterNotes, notes.as_deref()),
             (ReservedTag::Succession, announcement.as_deref()),
@@ -516,18 +433,30 @@ impl Machine {
 
         let server = self.server.status(now);
         let certificate = self.shared_certificate();
-        // Every reader sees the voters that the succession has chosen, unless a server has reported its own.
-        let successors = surroundings!(self).successors(&self.voters.succession);
-        if self.bootstrap.set_successors(successors, now) {
+        let view = surroundings!(self).view(&self.voters.succession);
+        let succession = &self.voters.succession;
+        let mut roster = Roster::compute(
+            &self.bootstrap,
+            succession,
+            &self.membership,
+            view.as_ref(),
+            now,
+        );
+        roster.track_restart(&self.voters.roster, now);
+
+        let follows_seats = succession.has_launcher() && roster.source == VoterSource::Agents;
+        let has_new_input = self.bootstrap.set_follows_seats(follows_seats, now)
+            | self
+                .bootstrap
+                .set_successors(roster.successors.clone(), now);
+        if has_new_input {
             self.refresh_tracker.mark_outdated();
         }
-        let cluster = self.bootstrap.current_cluster();
 
-        let mut report = surroundings!(self).report(&self.voters.succession, cluster.as_ref());
-        report.track_restart(&self.voters.report, now);
-        let has_new_source = report.source != self.voters.report.source
-            || report.is_restarted != self.voters.report.is_restarted;
-        self.voters.report = report;
+        let cluster = roster.cluster.clone();
+        let has_new_source = roster.source != self.voters.roster.source
+            || roster.is_restarted != self.voters.roster.is_restarted;
+        self.voters.roster = roster;
 
         let published_voters = self
             .bootstrap_status
@@ -551,7 +480,7 @@ impl Machine {
             (&silent, is_stale),
             self.duplicate,
         );
-        if self.voters.report.lacks_majority {
+        if self.voters.roster.lacks_majority {
             quorum.discount_heirs();
         }
         // This adds a note if the quorum rests on the agents alone, because no server reports to its agent.

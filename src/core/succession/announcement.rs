@@ -4,6 +4,7 @@
 use std::net::IpAddr;
 
 use super::{
+    content::Content,
     seats::{Creation, Derivation, Seat, Seats},
     voter_list::VoterList,
 };
@@ -16,6 +17,12 @@ use crate::{
 /// The flags in the tag for the seats.
 const FORCED: char = 'f';
 const MAY_HAVE_DATA: char = 'd';
+/// The letter for each known content of a seat.
+const CONTENT_LETTERS: [(Content, &str); 3] = [
+    (Content::Empty, "e"),
+    (Content::Full, "f"),
+    (Content::Lost, "l"),
+];
 
 /// What an agent that replaces voters says about itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -90,8 +97,8 @@ fn decode(value: &str) -> Option<(ClusterId, VoterList)> {
     Some((cluster.parse().ok()?, VoterList { index, voters }))
 }
 
-/// Encodes the seats of `list` as `SIZE;HIGHEST_ORDINAL;DERIVED_AT;CHANGES;CREATOR;FLAGS;HOLDER/ORDINAL/IP,…`. A voter is
-/// named by its position in the list, so that the record still fits into a datagram.
+/// Encodes the seats of `list` as `SIZE;HIGHEST_ORDINAL;DERIVED_AT;CHANGES;CREATOR;FLAGS;HOLDER/ORDINAL/IP/CONTENT/FORMER,…`.
+/// A voter is named by its position in the list, so that the record still fits into a datagram.
 pub(super) fn encode_seats(seats: &Seats, list: &VoterList) -> String {
     let name = |id: NodeId| match list.voters.iter().position(|voter| *voter == id) {
         Some(position) => position.to_string(),
@@ -100,8 +107,12 @@ pub(super) fn encode_seats(seats: &Seats, list: &VoterList) -> String {
 
     let mut entries = Vec::new();
     for seat in &seats.entries {
-        let ip = seat.ip.map(|ip| ip.to_string()).unwrap_or_default();
-        entries.push(format!("{}/{}/{ip}", name(seat.holder), seat.ordinal));
+        let holder = if seat.is_vacant {
+            seat.holder.to_string()
+        } else {
+            name(seat.holder)
+        };
+        entries.push(encode_seat(&holder, seat));
     }
 
     let mut flags = String::new();
@@ -122,6 +133,20 @@ pub(super) fn encode_seats(seats: &Seats, list: &VoterList) -> String {
         entries.join(","),
     ];
     fields.join(";")
+}
+
+fn encode_seat(holder: &str, seat: &Seat) -> String {
+    let ip = seat.ip.map(|ip| ip.to_string()).unwrap_or_default();
+    let mut entry = format!("{holder}/{}/{ip}", seat.ordinal);
+
+    let letter = CONTENT_LETTERS.iter().find(|(it, _)| *it == seat.content);
+    let letter = letter.map_or("", |(_, letter)| letter);
+    match seat.former {
+        Some(former) => entry += &format!("/{letter}/{former}"),
+        None if letter.is_empty() => {}
+        None => entry += &format!("/{letter}"),
+    }
+    entry
 }
 
 /// Returns the seats that `member` announces with `list`.
@@ -166,13 +191,19 @@ pub(super) fn decode_seats(value: &str, list: &VoterList) -> Option<Seats> {
 
 fn decode_seat(entry: &str, list: &VoterList) -> Option<Seat> {
     let mut parts = entry.split('/');
-    let holder = decode_node(parts.next()?, list)?;
+    let holder = parts.next()?;
+    let ordinal = parts.next()?.parse().ok()?;
+    let ip = parts.next()?.parse().ok();
+    let letter = parts.next();
+    let content = CONTENT_LETTERS.iter().find(|(_, it)| Some(*it) == letter);
 
     Some(Seat {
-        holder,
-        ordinal: parts.next()?.parse().ok()?,
-        ip: parts.next()?.parse().ok(),
-        is_vacant: !list.voters.contains(&holder),
+        holder: decode_node(holder, list)?,
+        ordinal,
+        ip,
+        is_vacant: holder.parse::<usize>().is_err(),
+        content: content.map_or(Content::Unknown, |(content, _)| *content),
+        former: parts.next().and_then(|former| former.parse().ok()),
     })
 }
 

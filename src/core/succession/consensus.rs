@@ -122,8 +122,6 @@ impl DurableState {
 enum Proposal {
     Preparing {
         proposed: Vote,
-        /// The voters that must promise, besides a majority.
-        witnesses: Voters,
         promises: BTreeMap<NodeId, Option<Vote>>,
     },
     Accepting {
@@ -197,9 +195,9 @@ impl Consensus {
         seats.describes(&self.state.list).then_some(seats)
     }
 
-    /// Adopts `seats` if they belong to the present list, unless this node's are as well derived.
+    /// Adopts `seats` if they belong to the present list, unless this node's are as good.
     pub(super) fn learn_seats(&mut self, seats: Seats) {
-        let is_better = self.seats().is_none_or(|own| seats < *own);
+        let is_better = self.seats().is_none_or(|own| seats.is_better_than(own));
         if is_better && seats.describes(&self.state.list) {
             self.set_seats(seats);
         }
@@ -209,15 +207,8 @@ impl Consensus {
         self.state.seats = Some(seats);
     }
 
-    /// Starts a ballot for `voters` as the next list, in place of any earlier ballot of this node. It goes on
-    /// only if all `witnesses` agree.
-    pub(super) fn propose(
-        &mut self,
-        voters: Voters,
-        seats: Option<Seats>,
-        witnesses: Voters,
-        nonce: u64,
-    ) -> Outgoing {
+    /// Starts a ballot for `voters` as the next list, in place of any earlier ballot of this node.
+    pub(super) fn propose(&mut self, voters: Voters, seats: Option<Seats>, nonce: u64) -> Outgoing {
         self.round = self.round.saturating_add(1);
         let proposed = Vote {
             ballot: Ballot {
@@ -230,7 +221,6 @@ impl Consensus {
 
         self.proposal = Some(Proposal::Preparing {
             proposed: proposed.clone(),
-            witnesses,
             promises: BTreeMap::new(),
         });
         self.to_voters(&Body::Prepare(proposed))
@@ -402,12 +392,7 @@ impl Consensus {
 
     /// Records a promise. Once a majority has promised, asks the voters to accept.
     fn count_promise(&mut self, from: NodeId, ballot: Ballot, accepted: Option<Vote>) -> Outgoing {
-        let Some(Proposal::Preparing {
-            proposed,
-            witnesses,
-            promises,
-        }) = &mut self.proposal
-        else {
+        let Some(Proposal::Preparing { proposed, promises }) = &mut self.proposal else {
             return Vec::new();
         };
         if proposed.ballot != ballot || !self.state.list.voters.contains(&from) {
@@ -416,8 +401,7 @@ impl Consensus {
 
         promises.insert(from, accepted);
         let list = &self.state.list;
-        let has_promised = |voter: &NodeId| promises.contains_key(voter);
-        if !list.has_majority(has_promised) || !witnesses.iter().all(has_promised) {
+        if !list.has_majority(|voter| promises.contains_key(voter)) {
             return Vec::new();
         }
 

@@ -1,168 +1,198 @@
-//! Decides which host creates the server's cluster.
+//! Decides whether a server may start on its seat, and which host creates the cluster.
 //!
-//! The first seat holder whose server asks becomes the creator, by a ballot. Its server reports data before it creates
-//! the cluster, so that host's own record keeps it from doing so twice. The role passes on only if every server that
-//! could have joined is known to be empty. `model_check/creator` checks these rules.
+//! Once every seat has said that it is empty, a ballot gives the role to the lowest one whose server is asking. A second
+//! ballot makes that seat full before the server may create anything. Until then no data exists, so the role can pass on.
+//! Afterwards, only an operator can name a creator. `model_check/data` checks these rules.
 
-use std::collections::BTreeMap;
-
-use super::seats::Creation;
-use crate::{bootstrap::ServerUse, node::NodeId};
-
-/// What a node knows about one voter.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct VoterFacts {
-    pub(super) server: ServerUse,
-    pub(super) claims_data: bool,
-    pub(super) is_live: bool,
-    pub(super) is_terminated: bool,
-}
+use super::{
+    content::{Content, LocalData, LocalServer},
+    seats::{Creation, Seat, Seats},
+    voter_list::Voters,
+};
+use crate::node::NodeId;
 
 /// Everything that the rules read.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct CreatorFacts {
+pub(super) struct CreatorFacts<'a> {
     pub(super) me: NodeId,
-    pub(super) creation: Creation,
-    pub(super) voters: BTreeMap<NodeId, VoterFacts>,
-    /// A live host, with or without a vote, whose server has reported data.
-    pub(super) live_data_holder: Option<NodeId>,
-    /// True if the server of any host, with or without a vote, has reported data.
-    pub(super) is_data_reported: bool,
-    /// True if the local server has reported data, even if it has lost that since.
-    pub(super) has_had_own_data: bool,
-    /// True if the local server's last report says that it has no data, and it has not been answered since.
-    pub(super) is_own_server_empty: bool,
-    /// True if the local server has asked, and has been waiting for the ballot ever since.
-    pub(super) awaits_ballot: bool,
+    pub(super) seats: &'a Seats,
+    pub(super) server: LocalServer,
+    /// The voters that are permanently gone.
+    pub(super) gone: Voters,
+    /// Another voter whose seat is full, and whose host may still exist.
+    pub(super) full_voter: Option<NodeId>,
+    /// Another live host whose server has data, but no full seat.
+    pub(super) unseated_data: Option<NodeId>,
+    /// True if any server has ever reported data, or if most voters have given out the decision to bootstrap.
+    pub(super) is_data_suspected: bool,
 }
 
 /// Who asks for the peers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Asker {
-    /// A server that may start on the answer without another request.
+    /// A plain request. It may come from a server that never reports its data, or from a person.
     Server,
-    /// A launcher, which reports each start before it happens.
+    /// A launcher, which has said whether its server has data. An empty one waits until there is a cluster to join.
     Launcher,
-    /// A program that starts no server, or whose server needs no creator. Nothing is recorded.
+    /// A program that starts no server. Nothing is recorded.
     Observer,
 }
 
-/// The local server's part in the creation of its cluster.
+/// What the local server is told.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verdict {
     Create,
+    /// It starts on its data, or joins its peers.
     Join,
     /// There is no creator, and this host asks the voters for the role.
     Apply,
-    /// The server is empty, and stays so until this creator has reported data or has been succeeded.
+    /// It has lost its data, and gets a new ordinal first.
+    Renumber,
+    /// There is no creator, because some seats have not said that they are empty.
+    AwaitSeats,
+    /// This creator has not reported data yet.
     AwaitCreator(NodeId),
+    /// There is nothing to join until this host's data has a seat.
+    AwaitData(NodeId),
+    /// There is nothing to join, and only an operator can name a creator.
+    NoData,
 }
 
-impl CreatorFacts {
+impl CreatorFacts<'_> {
     pub(super) fn verdict(&self, asker: Asker) -> Verdict {
-        let Some(creator) = self.creation.creator else {
-            return if self.may_appoint() {
-                Verdict::Apply
-            } else {
-                Verdict::Join
-            };
-        };
+        if self.server.has_any_data() {
+            return Verdict::Join;
+        }
 
-        if creator == self.me {
-            return self.verdict_for_creator(asker);
+        let content = self.own_content();
+        if content != Content::Lost && self.may_create() {
+            return Verdict::Create;
         }
         if self.may_appoint() {
             return Verdict::Apply;
         }
-
-        // An answer would keep this host from taking over. Only a server that is known to be empty can wait for that.
-        let may_take_over = asker == Asker::Launcher || self.is_terminated(creator);
-        if may_take_over && self.is_own_server_empty && !self.may_have_data() {
-            return Verdict::AwaitCreator(creator);
+        if self.full_voter.is_some() {
+            return match content {
+                Content::Lost => Verdict::Renumber,
+                Content::Unknown | Content::Empty | Content::Full => Verdict::Join,
+            };
         }
-        Verdict::Join
+
+        // A server that has been answered before may be running without ever reporting, and must be able to restart.
+        let may_have_run = self.seats.creation.creator.is_some() || self.may_have_data();
+        if asker != Asker::Launcher && may_have_run && content != Content::Lost {
+            return Verdict::Join;
+        }
+        self.obstacle()
     }
 
-    fn verdict_for_creator(&self, asker: Asker) -> Verdict {
-        // Another server may report as soon as it has its answer, and so before the creator has fetched its own. Later,
-        // such a report suggests that the creator has run without making one.
-        let is_known_not_to_have_run =
-            self.awaits_ballot || asker == Asker::Launcher || self.creation.is_forced;
-        let may_have_run = self.is_data_reported && !is_known_not_to_have_run;
-
-        if self.has_had_own_data || may_have_run {
-            Verdict::Join
+    /// Returns why an empty server has no cluster to join, while no seat is full.
+    pub(super) fn obstacle(&self) -> Verdict {
+        if let Some(host) = self.unseated_data {
+            Verdict::AwaitData(host)
+        } else if let Some(creator) = self.pending_creator() {
+            Verdict::AwaitCreator(creator)
+        } else if self.may_have_data() {
+            Verdict::NoData
         } else {
-            Verdict::Create
+            Verdict::AwaitSeats
         }
     }
 
-    /// Returns true if the voters may name a creator without an operator.
+    /// Returns true if the role of creator is this host's to take.
     pub(super) fn may_appoint(&self) -> bool {
-        if self.may_have_data() {
-            return false;
-        }
-        let Some(creator) = self.creation.creator else {
-            return true;
-        };
-
-        let is_accounted_for = |voter: &VoterFacts| {
-            voter.is_terminated || (voter.is_live && voter.server == ServerUse::Unused)
-        };
-        self.is_terminated(creator) && self.voters.values().all(is_accounted_for)
+        self.is_role_free() && self.silent_seats().next().is_none()
     }
 
-    /// Returns the voters whose promises a ballot for a new creator needs, besides a majority. Gossip may be behind, so
-    /// each must confirm for itself that its server has not joined the last creator.
-    pub(super) fn witnesses(&self) -> impl Iterator<Item = NodeId> {
-        let has_had_creator = self.creation.creator.is_some();
-        let voters = self.voters.iter();
-        voters
-            .filter(move |(_, voter)| has_had_creator && !voter.is_terminated)
-            .map(|(id, _)| *id)
+    /// Returns true if this voter consents to a new creator. The proposer has checked the rest against the same seats.
+    pub(super) fn allows_new_creator(&self) -> bool {
+        !self.may_have_data() && self.unseated_data.is_none() && !self.server.has_any_data()
     }
 
-    /// Returns what the next list must remember, if it has only the voters for which `stays` is true.
-    pub(super) fn next_creation(&self, stays: impl Fn(&NodeId) -> bool) -> Creation {
-        let mut removed = self.voters.iter().filter(|(id, _)| !stays(id));
-        let loses_sight_of_server =
-            self.creation.creator.is_some() && removed.any(|(_, voter)| !voter.is_terminated);
+    /// Returns the holders that have not said that they are empty.
+    pub(super) fn silent_seats(&self) -> impl Iterator<Item = NodeId> {
+        let silent = self
+            .remaining_seats()
+            .filter(|seat| seat.content != Content::Empty);
+        silent.map(|seat| seat.holder)
+    }
+
+    /// Returns the number of lower seats, which come first in the choice of the creator.
+    pub(super) fn rank(&self) -> usize {
+        let seats = self.remaining_seats();
+        seats.take_while(|seat| seat.holder != self.me).count()
+    }
+
+    /// Returns what the voters must remember about the creation, if the seats change to `next`.
+    pub(super) fn next_creation(&self, next: &Seats) -> Creation {
+        let loses_unknown_creator = self
+            .unknown_creator()
+            .is_some_and(|creator| next.entry_of(creator).is_none());
+        let has_data = next.entries.iter().any(Seat::has_had_data);
 
         Creation {
-            may_have_data: self.may_have_data() || loses_sight_of_server,
-            ..self.creation
+            may_have_data: self.may_have_data() || has_data || loses_unknown_creator,
+            ..next.creation
         }
     }
 
-    /// Returns a host that still exists, and whose server has reported data.
-    pub(super) fn data_holder(&self) -> Option<NodeId> {
-        let mut voters = self.voters.iter();
-        let voter = voters.find(|(_, voter)| voter.claims_data && !voter.is_terminated);
-        voter.map(|(id, _)| *id).or(self.live_data_holder)
+    /// Returns the creator, if it holds a seat that has not had data since it was named.
+    pub(super) fn pending_creator(&self) -> Option<NodeId> {
+        let creation = self.seats.creation;
+        let mut seats = self.remaining_seats();
+        let seat = seats.find(|seat| Some(seat.holder) == creation.creator)?;
+
+        let is_pending = !seat.has_had_data() && (creation.is_forced || !self.may_have_data());
+        is_pending.then_some(seat.holder)
     }
 
-    /// Returns the creator if it is a live voter.
-    pub(super) fn live_creator(&self) -> Option<NodeId> {
-        let creator = self.creation.creator?;
-        self.voters.get(&creator)?.is_live.then_some(creator)
+    fn may_create(&self) -> bool {
+        let creation = self.seats.creation;
+        if creation.creator != Some(self.me) || self.seats.seat_of(self.me).is_none() {
+            return false;
+        }
+        // Whatever the others have written since, they have had no cluster to join.
+        if self.server.data == LocalData::Unwritten && self.server.was_told_to_create {
+            return true;
+        }
+        if self.server.has_run {
+            return false;
+        }
+
+        // This host's own seat is full if the response to its server's report was lost.
+        let is_others_data = |seat: &Seat| seat.has_had_data() && seat.holder != self.me;
+        let has_other_data = self.is_data_suspected
+            || self.unseated_data.is_some()
+            || self.seats.entries.iter().any(is_others_data);
+        creation.is_forced || !has_other_data
     }
 
-    /// Returns true if no cluster is known to exist, and only an operator can have one created.
-    pub(super) fn needs_operator(&self) -> bool {
-        self.data_holder().is_none() && self.live_creator().is_none() && !self.may_appoint()
+    fn is_role_free(&self) -> bool {
+        self.allows_new_creator() && self.pending_creator().is_none()
     }
 
     fn may_have_data(&self) -> bool {
-        let mut voters = self.voters.values();
-        self.creation.may_have_data
-            || self.is_data_reported
-            || voters.any(|voter| voter.server == ServerUse::Started)
+        self.seats.creation.may_have_data
+            || self.is_data_suspected
+            || self.seats.entries.iter().any(Seat::has_had_data)
+            || self
+                .unknown_creator()
+                .is_some_and(|creator| self.gone.contains(&creator))
     }
 
-    /// The removal of a creator that is not terminated sets `may_have_data`, which the callers check too.
-    fn is_terminated(&self, creator: NodeId) -> bool {
-        self.voters
-            .get(&creator)
-            .is_none_or(|voter| voter.is_terminated)
+    /// Returns the creator if it may run 0.9.0, which creates the cluster without a ballot.
+    fn unknown_creator(&self) -> Option<NodeId> {
+        let seat = self.seats.entry_of(self.seats.creation.creator?)?;
+        (seat.content == Content::Unknown).then_some(seat.holder)
+    }
+
+    fn own_content(&self) -> Content {
+        let seat = self.seats.entry_of(self.me);
+        seat.map_or(Content::Unknown, |seat| seat.content.after(self.server))
+    }
+
+    fn remaining_seats(&self) -> impl Iterator<Item = &Seat> {
+        let seats = self.seats.numbered().map(|(_, seat)| seat);
+        seats.filter(|seat| !seat.is_vacant && !self.gone.contains(&seat.holder))
     }
 }

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     bootstrap::{Attestation, Cluster},
-    membership::{Member, Membership},
+    membership::{Member, Membership, ReservedTag},
     node::NodeId,
 };
 
@@ -36,15 +36,14 @@ impl Departures {
     pub(super) fn assess(
         &self,
         policy: &Policy<'_>,
-        hosts: &VoterHosts,
         view: &SuccessionView<'_>,
         timeout: Option<Duration>,
         now: Instant,
     ) -> Self {
         let mut next = Self::default();
 
-        for &voter in &policy.list.voters {
-            if let Some(departure) = proof_of_departure(voter, policy, hosts) {
+        for voter in policy.holders() {
+            if let Some(departure) = proof_of_departure(voter, policy) {
                 next.gone.insert(voter, departure);
                 continue;
             }
@@ -111,11 +110,7 @@ pub fn has_quorum_after_retirements(
 }
 
 /// Returns the evidence that needs no waiting time.
-pub(super) fn proof_of_departure(
-    voter: NodeId,
-    policy: &Policy<'_>,
-    hosts: &VoterHosts,
-) -> Option<Departure> {
+pub(super) fn proof_of_departure(voter: NodeId, policy: &Policy<'_>) -> Option<Departure> {
     let membership = policy.membership;
     let member = membership.members.get(&voter);
     if member.is_some_and(|member| Notes::of(member).is_retiring) {
@@ -130,15 +125,18 @@ pub(super) fn proof_of_departure(
         .live_voters()
         .filter_map(|other| Notes::of(other).gone.remove(&voter))
         .filter(|departure| *departure != Departure::Unlisted);
-    let host = hosts.host_of(&voter);
-    let mut present = Departure::in_gossip(voter, host, membership);
+    let host = policy.hosts.host_of(&voter);
+    let shown_by = |agent: &Member| match member {
+        Some(_) => Departure::shown_by(agent, member, host),
+        None => is_on_stored_host(agent, voter, policy).then_some(Departure::NewAgent),
+    };
+    let mut present = Departure::in_gossip(voter, host, membership)
+        .or_else(|| membership.active().find_map(shown_by));
 
-    // The server may have outlived its agent. It then keeps its ordinal, through the new agent's report of its data.
+    // The server may have outlived its agent, so a full seat waits until that server has spoken.
     let is_data_in_doubt = matches!(present, Some(Departure::NewAgent | Departure::Namesake))
         && policy.is_full(&voter);
-    let is_empty_successor = |agent: &Member| {
-        has_empty_server(agent) && Departure::shown_by(agent, member, host).is_some()
-    };
+    let is_empty_successor = |agent: &Member| has_empty_server(agent) && shown_by(agent).is_some();
     if is_data_in_doubt && !membership.active().any(is_empty_successor) {
         present = None;
     }
@@ -147,6 +145,17 @@ pub(super) fn proof_of_departure(
     strongest
         .permits(Consequence::MoveSeat)
         .then_some(strongest)
+}
+
+/// Returns true if `agent` is new, and runs at the stored instance and address of `voter`, which gossip has forgotten.
+fn is_on_stored_host(agent: &Member, voter: NodeId, policy: &Policy<'_>) -> bool {
+    let instance = policy.hosts.instance_of(&voter);
+    let last_ip = policy.seats.entry_of(voter).and_then(|seat| seat.ip);
+
+    instance.is_some()
+        && instance == ReservedTag::Instance.of(&agent.tags)
+        && last_ip == Some(agent.addr.ip())
+        && !policy.list.voters.contains(&agent.id)
 }
 
 /// Returns true if the server of `agent` has said that it has no data, or has asked for a seat without reporting any.
@@ -160,7 +169,6 @@ pub(super) fn is_listed_as_running(
     voter: NodeId,
     last_ip: Option<IpAddr>,
     policy: &Policy<'_>,
-    hosts: &VoterHosts,
     view: &SuccessionView<'_>,
 ) -> bool {
     let membership = policy.membership;
@@ -170,9 +178,9 @@ pub(super) fn is_listed_as_running(
     };
 
     let mut seeds = view.discovery.seeds().keys();
-    may_be_in_cloud(voter, hosts, membership)
+    may_be_in_cloud(voter, policy.hosts, membership)
         && seeds.any(|seed| was_at(voter, last_ip, *seed, membership) && !has_other_agent(seed))
-        && proof_of_departure(voter, policy, hosts).is_none()
+        && proof_of_departure(voter, policy).is_none()
 }
 
 /// Returns true if `voter` has named its instance. One that this agent has never met may be like the live agents.

@@ -43,8 +43,8 @@ pub enum Consequence {
     ResumeData,
     /// The remaining hosts start a new list without it. A mistake makes two quorums.
     StartList,
-    /// Another host may create the cluster in its place. A mistake makes two clusters.
-    ReplaceCreator,
+    /// Its disk no longer counts as a copy of the data. A mistake advises an operator to create a second cluster.
+    DiscountCopy,
     /// The agents stop waiting for data that only its server may have.
     GiveUpData,
 }
@@ -70,12 +70,12 @@ impl Host {
 impl Departure {
     /// The table of what each kind of evidence permits.
     pub fn permits(self, consequence: Consequence) -> bool {
-        use Consequence::{GiveUpData, MoveSeat, ReplaceCreator, ResumeData, StartList};
+        use Consequence::{DiscountCopy, GiveUpData, MoveSeat, ResumeData, StartList};
 
         let permitted: &[Consequence] = match self {
-            Self::Terminated => &[MoveSeat, ResumeData, StartList, ReplaceCreator, GiveUpData],
+            Self::Terminated => &[MoveSeat, ResumeData, StartList, DiscountCopy, GiveUpData],
             Self::Vanished | Self::NewAgent => &[MoveSeat, ResumeData, StartList],
-            Self::ShuttingDown => &[MoveSeat, ReplaceCreator],
+            Self::ShuttingDown => &[MoveSeat, DiscountCopy],
             Self::Retired | Self::Namesake | Self::Unlisted => &[MoveSeat],
         };
         permitted.contains(&consequence)
@@ -170,6 +170,31 @@ mod tests {
     #[test]
     fn digest_is_the_beginning_of_sha_256() {
         assert_eq!(digest("abc"), "ba7816bf8f01cfea");
+    }
+
+    #[test]
+    fn each_kind_of_evidence_permits_only_what_it_proves() {
+        use Consequence::{DiscountCopy, GiveUpData, MoveSeat, ResumeData, StartList};
+        use Departure::{
+            Namesake, NewAgent, Retired, ShuttingDown, Terminated, Unlisted, Vanished,
+        };
+
+        let all = [
+            Terminated,
+            Vanished,
+            NewAgent,
+            ShuttingDown,
+            Retired,
+            Namesake,
+            Unlisted,
+        ];
+        let permitting = |step| Vec::from_iter(all.into_iter().filter(|it| it.permits(step)));
+
+        assert_eq!(permitting(MoveSeat), all);
+        assert_eq!(permitting(ResumeData), [Terminated, Vanished, NewAgent]);
+        assert_eq!(permitting(StartList), [Terminated, Vanished, NewAgent]);
+        assert_eq!(permitting(DiscountCopy), [Terminated, ShuttingDown]);
+        assert_eq!(permitting(GiveUpData), [Terminated]);
     }
 
     #[test]

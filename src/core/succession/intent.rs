@@ -2,19 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use super::{
-    notes::Notes,
-    policy::Policy,
-    schedule::Proposal,
-    seats::{Creation, Seats},
-};
+use super::{notes::Notes, policy::Policy, schedule::Proposal, seats::Creation};
 use crate::{
+    bootstrap::DataLoss,
     membership::{Member, MemberStatus},
     node::NodeId,
 };
-
-/// Time for which a node goes on asking for its predecessor's vote once that has been removed.
-const INHERITANCE_TIME: Duration = Duration::from_secs(30);
 
 /// An agent's part in the succession of voters.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -30,6 +23,12 @@ pub enum Participation {
     Successor,
 }
 
+impl Participation {
+    pub(crate) fn votes(self) -> bool {
+        matches!(self, Self::Voter | Self::Successor)
+    }
+}
+
 /// An operator's request to make `successor` a voter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SuccessionRequest {
@@ -40,15 +39,19 @@ pub struct SuccessionRequest {
     pub until: Instant,
 }
 
-/// What the local server and the operator have asked about the creation of the server's cluster.
+/// What the local server and the operator have asked for. None of it is a safeguard: after a restart, they ask again.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct CreatorIntent {
-    /// True once the local server has asked whether it creates the cluster.
-    pub(crate) has_asked: bool,
-    /// True while its answer depends on a ballot for this node as the creator.
-    pub(crate) awaits_ballot: bool,
-    /// True if it has been told to wait for a seat.
-    pub(crate) awaits_seat: bool,
+pub(super) struct ServerIntent {
+    /// True once a request has asked for this host's seat.
+    pub(super) has_asked: bool,
+    /// True once a launcher has done so.
+    pub(super) has_launcher: bool,
+    /// The time until which the server counts as waiting for the choice of a creator.
+    pub(super) waits_until: Option<Instant>,
+    /// True while the creator's report of data waits for its ballot.
+    pub(super) is_creating: bool,
+    /// When the server first presented its present identity to this run of the agent.
+    pub(super) presented_at: Option<Instant>,
     pub(super) order: Option<CreatorOrder>,
 }
 
@@ -57,18 +60,17 @@ pub(crate) struct CreatorIntent {
 pub(super) struct CreatorOrder {
     /// The state that the command was checked against. It lapses with that, so that only one of two commands succeeds.
     pub(super) replaces: Creation,
+    pub(super) loss: DataLoss,
     pub(super) until: Instant,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Intent {
-    pub(crate) creator: CreatorIntent,
+    pub(super) server: ServerIntent,
     pub(crate) participation: Participation,
     /// The value of `--replace-failed`; `None` for `never`.
     pub(crate) replace_after: Option<Duration>,
     pub(crate) request: Option<SuccessionRequest>,
-    /// This node's claim to the vote of the earlier agent of its server.
-    inheritance: Option<SuccessionRequest>,
     /// True once this node offers its vote to the waiting hosts.
     pub(crate) is_stopping: bool,
     pub(crate) is_retiring: bool,
@@ -83,30 +85,31 @@ impl Intent {
         self.participation == Participation::Successor && !self.is_in_maintenance
     }
 
-    pub(super) fn inherit_vote(&mut self, me: NodeId, predecessor: NodeId, now: Instant) {
-        self.inheritance = Some(SuccessionRequest {
-            successor: me,
-            predecessor: Some(predecessor),
-            until: now + INHERITANCE_TIME,
-        });
-    }
-
     /// Returns the change that `me` proposes next. An operator's request takes precedence over an automatic replacement.
     pub(super) fn proposal(
         &self,
         me: NodeId,
         policy: &Policy<'_>,
-        seats: &Seats,
         now: Instant,
     ) -> Option<Proposal> {
         if policy.has_surplus() {
-            return self.removal_of_surplus(me, policy, seats);
+            return self.removal_of_surplus(me, policy);
         }
-        let mut requests = self.request.iter().chain(&self.inheritance);
-        if let Some(request) = requests.find(|request| now < request.until) {
+        if let Some(request) = self.request.filter(|request| now < request.until) {
             return policy.next_step(request.successor, request.predecessor);
         }
+        if let Some((seat, _)) = policy.inheritance_of(me) {
+            return policy.next_step(me, Some(seat.holder));
+        }
         if self.is_in_maintenance || self.is_held_back || self.is_retiring {
+            return None;
+        }
+        if policy.stranded_copy() == Some(me) {
+            let holders = policy.seats.occupied().map(|seat| seat.holder);
+            let weakest = holders.max_by_key(|holder| !policy.is_live(holder));
+            return policy.next_step(me, weakest);
+        }
+        if policy.keeps_vacancies_for_data() {
             return None;
         }
 
@@ -135,12 +138,7 @@ impl Intent {
         Some(proposal)
     }
 
-    fn removal_of_surplus(
-        &self,
-        me: NodeId,
-        policy: &Policy<'_>,
-        seats: &Seats,
-    ) -> Option<Proposal> {
+    fn removal_of_surplus(&self, me: NodeId, policy: &Policy<'_>) -> Option<Proposal> {
         let mut staying = policy
             .live_voters()
             .filter(|voter| !policy.is_stopping(&voter.id));
@@ -153,7 +151,7 @@ impl Intent {
             None => return None,
         };
         Some(Proposal {
-            voters: policy.without_surplus(seats)?,
+            voters: policy.without_surplus()?,
             earliest: policy.started,
             turn,
         })
@@ -164,10 +162,11 @@ impl Intent {
 fn turn_among<'a>(me: NodeId, hosts: impl Iterator<Item = &'a Member>, policy: &Policy<'_>) -> u32 {
     let vacated = policy.vacated_addresses();
 
-    // A host without `--bootstrap-expect` may be a client. A new agent at an earlier one's address may have that one's
+    // Data outranks an empty host. A host without `--bootstrap-expect` may be a client. A new agent at an earlier one's address may have that one's
     // server. The end of a host that is not listed yet is hard to prove.
     let drawbacks = |host: &Member| {
         (
+            !policy.is_full(&host.id),
             host.expect.is_none(),
             !vacated.contains(&host.addr),
             Notes::of(host).awaits_listing,

@@ -6,7 +6,7 @@
 //! The second runs a series of changes, each learned by any subset of the nodes. Invariant: however the network is then
 //! split, the two sides never both have a quorum, once each node has heard the announcements on its own side.
 
-mod creator;
+mod data;
 mod renewal;
 
 use std::collections::BTreeSet;
@@ -103,12 +103,8 @@ impl Contest {
                     ballots: self.ballots + 1,
                     ..self.clone()
                 };
-                let requests = next.nodes[proposer].propose(
-                    voters(&proposed),
-                    None,
-                    Voters::new(),
-                    proposer as u64,
-                );
+                let requests =
+                    next.nodes[proposer].propose(voters(&proposed), None, proposer as u64);
                 next.send(proposer, requests);
                 successors.push(next);
             }
@@ -187,7 +183,7 @@ fn search_finds_two_chosen_lists(mutant: Option<Mutant>) -> bool {
 
 /// Runs one whole ballot of `proposer`, which reaches only the voters in `reached`. Nobody else learns the result.
 fn run_ballot(nodes: &mut [Consensus], proposer: usize, proposed: Voters, reached: &Voters) {
-    let mut requests = nodes[proposer].propose(proposed, None, Voters::new(), 0);
+    let mut requests = nodes[proposer].propose(proposed, None, 0);
 
     while let Some((voter, request)) = requests.pop() {
         if !reached.contains(&voter) || request.body == Body::Learn {

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 
 use super::evidence::Departure;
 use crate::{
-    bootstrap::ServerUse,
     membership::{Member, ReservedTag},
     node::NodeId,
 };
@@ -40,8 +39,14 @@ pub enum Obstacle {
 /// What an agent tells the others, beside its list of voters.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Notes {
-    /// What this voter's server may have done.
-    pub(super) server: ServerUse,
+    /// True if this voter has given out the decision to bootstrap, on which a server may have started.
+    pub(super) has_polled: bool,
+    /// True while this voter's server waits for the choice of a creator.
+    pub(super) awaits_creator: bool,
+    /// The ordinal of the data that this host has, while it waits for that data's seat.
+    pub(super) heir_of: Option<u32>,
+    /// True if this host's server has presented data that may not start here.
+    pub(super) has_refused_data: bool,
     /// The voters that this voter takes for permanently gone.
     pub(super) gone: BTreeMap<NodeId, Departure>,
     /// True if a voter is missing, and this one runs with `--replace-failed never`.
@@ -70,10 +75,15 @@ impl Notes {
             }
         }
 
-        match self.server {
-            ServerUse::Unused => {}
-            ServerUse::Answered => words.push("answered".to_owned()),
-            ServerUse::Started => words.push("started".to_owned()),
+        if self.has_polled {
+            words.push("started".to_owned());
+        }
+        if self.awaits_creator {
+            words.push("awaits_creator".to_owned());
+        }
+        words.extend(self.heir_of.map(|ordinal| format!("heir_of={ordinal}")));
+        if self.has_refused_data {
+            words.push("refused_data".to_owned());
         }
         if self.keeps_voters {
             words.push("keeps_voters".to_owned());
@@ -104,8 +114,10 @@ impl Notes {
                 notes.add_gone(value, *departure);
             }
             match key {
-                "answered" => notes.server = ServerUse::Answered,
-                "started" => notes.server = ServerUse::Started,
+                "started" => notes.has_polled = true,
+                "awaits_creator" => notes.awaits_creator = true,
+                "heir_of" => notes.heir_of = value.parse().ok(),
+                "refused_data" => notes.has_refused_data = true,
                 "keeps_voters" => notes.keeps_voters = true,
                 "retiring" => notes.is_retiring = true,
                 "awaits_listing" => notes.awaits_listing = true,
@@ -159,6 +171,7 @@ mod tests {
             format!("unlisted={id} awaits_listing"),
             format!("unlisted_member={id}"),
             "silent_host=aws:i-1".to_owned(),
+            "started awaits_creator heir_of=7 refused_data".to_owned(),
             "empty_server".to_owned(),
             "voters_may_return".to_owned(),
             "hosts_changed".to_owned(),

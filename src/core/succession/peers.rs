@@ -1,21 +1,22 @@
-//! Connects the seats and the creator's rules to what a node knows, and describes the result for the local server.
+//! Connects the seats and the creator's rules to what a node knows, and answers the local server.
 
 use std::{net::IpAddr, time::Instant};
 
 use super::{
-    creator::{Asker, CreatorFacts, Verdict, VoterFacts},
+    content::{Content, LocalData, LocalServer},
+    creator::{Asker, CreatorFacts, Verdict},
     departures::proof_of_departure,
-    evidence::{Consequence, Departure},
-    intent::CreatorIntent,
+    evidence::Consequence,
+    heirs::Presented,
+    intent::ServerIntent,
     notes::Notes,
     policy::Policy,
-    seats::{Creation, Hosts, Seat, Seats},
+    seats::{Seat, Seats},
     view::SuccessionView,
-    voter_hosts::VoterHosts,
-    voter_list::{VoterList, Voters},
 };
 use crate::{
-    bootstrap::{Attestation, ClusterId, DataLoss, ServerUse},
+    bootstrap::{Attestation, ClusterId, DataLoss, DisplayList, StartHistory},
+    membership::Member,
     node::NodeId,
 };
 
@@ -39,6 +40,7 @@ pub struct Peer {
     pub name: String,
     pub ip: IpAddr,
     pub status: PeerStatus,
+    pub has_data: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -70,8 +72,36 @@ pub enum NoPeers {
     SeeksNoSeat(usize),
     #[error("the address of seat {0} is unknown: bring back its holder, or replace it")]
     UnknownAddress(u32),
-    #[error("the agents are agreeing on the host that creates the cluster")]
-    ChoosingCreator,
+    #[error("the voters are agreeing on this host's seat")]
+    Agreeing,
+    #[error(
+        "the cluster is created once every server has asked for its peers: start the server on {0}"
+    )]
+    AwaitingSeats(DisplayList<String>),
+    #[error("no seat has data, and that of {0} has no seat yet: see `chronik-agent status`")]
+    AwaitingData(String),
+    #[error(
+        "this server is empty, and no seat has data for it to copy: see `chronik-agent status`"
+    )]
+    NoData,
+    #[error(
+        "the server's data belongs to cluster {presented}, but the agents' cluster is {known}: mount \
+         the right volume, or see \"If agents lose their state\" in own-server.md"
+    )]
+    OtherCluster {
+        presented: ClusterId,
+        known: ClusterId,
+    },
+    #[error(
+        "the server's data is that of member {ordinal}, which may still run on {holder}: if the data \
+         has moved, stop that host"
+    )]
+    HolderMayRun { ordinal: u32, holder: String },
+    #[error(
+        "the server's data is a copy of member {ordinal}, which {holder} holds: move the copy aside, \
+         or replace {holder} first"
+    )]
+    DataInUse { ordinal: u32, holder: String },
     #[error("most voters are out of reach: see `chronik-agent status`")]
     NoQuorum,
     #[error(
@@ -82,6 +112,19 @@ pub enum NoPeers {
         "this host may no longer be the creator: do not create the cluster, but ask /v1/peers again"
     )]
     NoLongerCreator,
+}
+
+impl NoPeers {
+    /// Returns true if it is useless to repeat the request.
+    pub fn is_final(&self) -> bool {
+        matches!(
+            self,
+            Self::ListedByServer
+                | Self::OtherCluster { .. }
+                | Self::DataInUse { .. }
+                | Self::NoLongerCreator
+        )
+    }
 }
 
 /// The reason why an operator cannot make this host the creator.
@@ -101,55 +144,87 @@ pub enum CreatorRefused {
     HasCreator(String),
 }
 
-/// Why no host creates the cluster, although no server is known to have data.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum MissingCreator {
-    /// The creator with this name is down or gone.
-    Lost(String),
-    /// Servers may have started before the agents could choose one.
-    NeverChosen,
-}
-
 /// The seats of a list, together with one node's view of their holders.
 #[derive(Clone, Copy)]
 pub(super) struct Seating<'a> {
     pub(super) me: NodeId,
     pub(super) seats: &'a Seats,
     pub(super) policy: Policy<'a>,
-    pub(super) hosts: &'a VoterHosts,
-    pub(super) intent: &'a CreatorIntent,
+    pub(super) intent: &'a ServerIntent,
+    pub(super) presented: Option<Presented>,
     pub(super) view: &'a SuccessionView<'a>,
 }
 
 impl Seating<'_> {
     /// Returns the answer to `asker`.
     pub(super) fn answer(&self, asker: Asker, now: Instant) -> Result<Peers, NoPeers> {
-        let mut peers = self.peers(now)?;
-        let may_create = self.policy.has_live_majority() && self.view.may_change;
+        // The stored seats may be outdated, and so may their addresses.
+        if self.policy.is_still_joining(now) {
+            return Err(NoPeers::Starting);
+        }
 
-        match (self.facts().verdict(asker), asker) {
-            (Verdict::Create, _) if may_create => peers.create = true,
-            (Verdict::Join, _) | (_, Asker::Observer) => {}
-            (Verdict::Apply, _) if may_create => return Err(NoPeers::ChoosingCreator),
-            (Verdict::Create | Verdict::Apply, _) => return Err(NoPeers::NoQuorum),
-            (Verdict::AwaitCreator(creator), _) => {
-                return Err(NoPeers::AwaitingCreator(self.name_of(creator)));
+        let may_vote = self.policy.has_live_majority() && self.view.may_change;
+        let ballot = || {
+            if may_vote {
+                NoPeers::Agreeing
+            } else {
+                NoPeers::NoQuorum
             }
+        };
+        if asker != Asker::Observer
+            && self.claim(now)?.is_some()
+            && self.early_inheritance().is_none()
+        {
+            return Err(ballot());
+        }
+
+        let mut peers = self.peers()?;
+        let facts = self.facts(now);
+        match (facts.verdict(asker), asker) {
+            (Verdict::Create, _) if may_vote => peers.create = true,
+            (Verdict::Join, _) | (_, Asker::Observer) => {}
+            (Verdict::Create | Verdict::Apply | Verdict::Renumber, _) => return Err(ballot()),
+            (Verdict::AwaitSeats, _) => {
+                let others = facts.silent_seats().filter(|holder| *holder != self.me);
+                let names = Vec::from_iter(others.map(|holder| self.name_of(holder)));
+                return Err(if names.is_empty() {
+                    ballot()
+                } else {
+                    NoPeers::AwaitingSeats(DisplayList(names))
+                });
+            }
+            (Verdict::AwaitCreator(host), _) => {
+                return Err(NoPeers::AwaitingCreator(self.name_of(host)));
+            }
+            (Verdict::AwaitData(host), _) => return Err(NoPeers::AwaitingData(self.name_of(host))),
+            (Verdict::NoData, _) => return Err(NoPeers::NoData),
         }
         Ok(peers)
     }
 
-    /// Returns true if this host is the creator, and a live majority would know of another.
-    pub(super) fn is_confirmed_creator(&self) -> bool {
-        self.seats.creation.creator == Some(self.me)
-            && self.seats.seat_of(self.me).is_some()
-            && self.policy.has_live_majority()
-            && self.view.may_change
+    /// Checks that the voters know this host as the creator, and its seat as full, so that no other host can get the role.
+    pub(super) fn check_creation(&self, now: Instant) -> Result<(), NoPeers> {
+        if self.policy.is_still_joining(now) {
+            return Err(NoPeers::Starting);
+        }
+
+        let seat = self.seats.seat_of(self.me);
+        let Some((_, seat)) = seat.filter(|_seat| self.seats.creation.creator == Some(self.me))
+        else {
+            return Err(NoPeers::NoLongerCreator);
+        };
+        if !self.policy.has_live_majority() || !self.view.may_change {
+            return Err(NoPeers::NoQuorum);
+        }
+        if seat.content != Content::Full {
+            return Err(NoPeers::Agreeing);
+        }
+        Ok(())
     }
 
     /// Checks that an operator may make this host the creator.
     pub(super) fn check_order(&self, loss: DataLoss, now: Instant) -> Result<(), CreatorRefused> {
-        self.peers(now)?;
+        self.answer(Asker::Observer, now)?;
         if !self.policy.has_live_majority() {
             return Err(NoPeers::NoQuorum.into());
         }
@@ -157,151 +232,115 @@ impl Seating<'_> {
             return Ok(());
         }
 
-        let facts = self.facts();
-        if let Some(holder) = facts.data_holder() {
+        let facts = self.facts(now);
+        let own = (self.policy.is_full(&self.me) || facts.server.has_any_data()).then_some(self.me);
+        if let Some(holder) = own.or(facts.full_voter).or(facts.unseated_data) {
             return Err(CreatorRefused::HasData(self.name_of(holder)));
         }
-        match facts.live_creator() {
-            Some(creator) if creator != self.me => {
+        match facts.pending_creator() {
+            Some(creator) if creator != self.me && self.policy.is_live(&creator) => {
                 Err(CreatorRefused::HasCreator(self.name_of(creator)))
             }
             Some(_) | None => Ok(()),
         }
     }
 
-    /// Returns why no host creates the cluster, if a server has asked for one.
-    pub(super) fn missing_creator(&self) -> Option<MissingCreator> {
-        let creator = self.seats.creation.creator;
-        if creator.is_none() && !self.intent.has_asked {
-            return None;
-        }
+    pub(super) fn facts(&self, now: Instant) -> CreatorFacts<'_> {
+        let policy = &self.policy;
+        let departure_of = |id: &NodeId| proof_of_departure(*id, policy);
+        let has_copy = |id: &NodeId| {
+            let is_terminated =
+                departure_of(id).is_some_and(|it| it.permits(Consequence::DiscountCopy));
+            *id != self.me && policy.is_full(id) && !is_terminated
+        };
+        let full_voter = policy.holders().into_iter().find(has_copy);
 
-        let facts = self.facts();
-        if !facts.needs_operator() || self.view.cluster.established {
-            return None;
-        }
-        let Some(creator) = creator else {
-            return Some(MissingCreator::NeverChosen);
+        let has_unseated_data = |host: &&Member| {
+            let has_data =
+                host.bootstrap.attestation == Attestation::HoldsData || policy.is_full(&host.id);
+            host.id != self.me && (has_data || Notes::of(host).has_refused_data)
+        };
+        let unseated_data = match full_voter {
+            Some(_) => None,
+            None => self
+                .view
+                .membership
+                .active_servers()
+                .find(has_unseated_data),
         };
 
-        let mut live_voters = facts.voters.values().filter(|voter| voter.is_live);
-        let is_awaited =
-            self.intent.has_asked || live_voters.any(|voter| voter.server != ServerUse::Unused);
-        is_awaited.then(|| MissingCreator::Lost(self.name_of(creator)))
-    }
-
-    /// Returns the seats that this node proposes with the `voters` of the next list, and the voters that must consent
-    /// besides a majority.
-    pub(super) fn proposal(&self, voters: &Voters, now: Instant) -> (Seats, Voters) {
-        let next = self.next_list(voters);
-        let mut seats = self.rearrange(&next);
-        seats.creation = self.facts().next_creation(|id| voters.contains(id));
-
-        let mut witnesses = Voters::new();
-        if *voters == self.policy.list.voters
-            && let Some(creation) = self.wanted_creation(now)
-        {
-            seats.creation = creation;
-            if !creation.is_forced {
-                witnesses.extend(self.facts().witnesses());
-            }
+        let members = &self.view.membership.members;
+        let has_polled = |id: &NodeId| members.get(id).is_some_and(|it| Notes::of(it).has_polled);
+        let voters = policy.list.voters.iter().copied();
+        CreatorFacts {
+            me: self.me,
+            seats: self.seats,
+            server: self.local_server(now),
+            gone: voters.filter(|id| departure_of(id).is_some()).collect(),
+            full_voter,
+            unseated_data: unseated_data.map(|host| host.id),
+            is_data_suspected: self.view.bootstrap.has_report_about(self.view.cluster.id)
+                || policy.list.has_majority(has_polled),
         }
-        (seats, witnesses)
     }
 
-    /// Returns the seats of the present list, which this node has started after the loss of a majority. The lost voters
-    /// may have chosen a creator, and may have given out `unseen_ordinals` that this node has not heard of.
-    pub(super) fn after_loss(&self, unseen_ordinals: u32) -> Seats {
-        let known = Seats {
-            highest_ordinal: self.seats.highest_ordinal.saturating_add(unseen_ordinals),
-            ..self.seats.clone()
+    pub(super) fn local_server(&self, now: Instant) -> LocalServer {
+        let bootstrap = self.view.bootstrap;
+        let cluster_id = self.view.cluster.id;
+        let history = bootstrap.start_history(cluster_id);
+        let has_run = history.is_some_and(|history| history.begun);
+        let was_told_to_create = history.is_some_and(StartHistory::was_told_to_create);
+        let is_claimed = bootstrap.claims_data(self.me, cluster_id);
+
+        let data = match bootstrap.server_report() {
+            _ if self.claim(now).is_err() => LocalData::Foreign,
+            Some(report) if report.has_state && !is_claimed => LocalData::Foreign,
+            Some(report) if report.has_state => LocalData::Present,
+            Some(report) if report.unwritten => LocalData::Unwritten,
+            Some(_) => LocalData::Absent,
+            None if is_claimed => LocalData::Present,
+            None => LocalData::Unreported,
         };
-        let mut seats = self.with_hosts(|hosts| known.follow(self.policy.list, hosts));
-        seats.creation.may_have_data = true;
-        seats
-    }
-
-    /// Returns the seats of the present list, which has come without them.
-    pub(super) fn derive(&self) -> Seats {
-        self.with_hosts(|hosts| self.seats.derive(self.policy.list, hosts))
-    }
-
-    /// Returns the role of creator, if this node asks for it.
-    pub(super) fn wanted_creation(&self, now: Instant) -> Option<Creation> {
-        let present = self.seats.creation;
-        let is_forced = self
-            .intent
-            .order
-            .is_some_and(|order| now < order.until && order.replaces == present);
-        let applies = self.intent.awaits_ballot && self.facts().may_appoint();
-
-        let wanted = Creation {
-            creator: Some(self.me),
-            is_forced,
-            ..present
-        };
-        let holds_seat = self.seats.seat_of(self.me).is_some();
-        ((is_forced || applies) && holds_seat && wanted != present).then_some(wanted)
-    }
-
-    /// Returns true if this voter has moved, or the number of seats is outdated, while the voters stay the same.
-    pub(super) fn is_outdated(&self) -> bool {
-        let list = self.policy.list;
-        list.voters.contains(&self.me) && self.rearrange(list) != *self.seats
-    }
-
-    /// Returns true if this node consents to the seats that `proposer` wants for the `voters` of the next list.
-    pub(super) fn agrees(&self, proposer: NodeId, voters: &Voters, seats: &Seats) -> bool {
-        let next = self.next_list(voters);
-        if !seats.describes(&next) {
-            return false;
-        }
-
-        let present = self.seats.creation;
-        let proposed = seats.creation;
-        if proposed.creator == present.creator {
-            return true;
-        }
-        proposed.creator == Some(proposer) && (proposed.is_forced || self.facts().may_appoint())
-    }
-
-    fn next_list(&self, voters: &Voters) -> VoterList {
-        VoterList {
-            index: self.seats.index.saturating_add(1),
-            voters: voters.clone(),
+        LocalServer {
+            data,
+            has_asked: self.intent.has_asked
+                || history.is_some_and(StartHistory::has_been_given_peers),
+            has_run,
+            was_told_to_create,
         }
     }
 
-    fn rearrange(&self, next: &VoterList) -> Seats {
-        let mut seats = self.with_hosts(|hosts| self.seats.follow(next, hosts));
-
-        // Each voter keeps only its own address up to date, because its view of the others may be behind.
-        if let Some(ip) = self.ip_of(self.me) {
-            seats.set_ip(self.me, ip);
+    pub(super) fn name_of(&self, id: NodeId) -> String {
+        if let Some(member) = self.view.membership.members.get(&id) {
+            return member.name.to_string();
         }
-        seats
+
+        let initial_config = self.view.cluster.initial_config.as_ref();
+        match initial_config.and_then(|initial_config| initial_config.founder(id)) {
+            Some(founder) => founder.name.to_string(),
+            None => id.to_string(),
+        }
     }
 
-    fn with_hosts(&self, arrange: impl FnOnce(&Hosts<'_>) -> Seats) -> Seats {
-        let view = self.view;
-        arrange(&Hosts {
-            target_size: self.policy.target_size,
-            ip_of: &|id| self.ip_of(id),
-            current_agent_of: &|id| view.bootstrap.current_agent_of(id, view.cluster.id),
-        })
+    pub(super) fn ip_of(&self, id: NodeId) -> Option<IpAddr> {
+        Some(self.view.membership.members.get(&id)?.addr.ip())
+    }
+
+    /// Returns the seat for which this host answers before the ballots have passed it on, so that its server can restart
+    /// even without a quorum. That needs the holder's data at the holder's address.
+    fn early_inheritance(&self) -> Option<&Seat> {
+        let (seat, ordinal) = self.policy.inheritance_of(self.me)?;
+        let is_same_member = seat.ordinal == ordinal && self.is_on_host_of(seat);
+        (is_same_member && self.policy.is_full(&self.me)).then_some(seat)
     }
 
     /// Describes the seats, if this node holds one.
-    fn peers(&self, now: Instant) -> Result<Peers, NoPeers> {
-        // The stored seats may be outdated, and so may their addresses.
-        if self.policy.is_still_joining(now) {
-            return Err(NoPeers::Starting);
-        }
-
-        // A new agent beside a voter's data answers for that seat, even before the ballots have passed it on.
-        let mut seats = self.seats.numbered();
-        let inherited = seats.find(|(_, seat)| self.policy.heir_of(seat.holder) == Some(self.me));
-        let Some((seat, own)) = self.seats.seat_of(self.me).or(inherited) else {
+    fn peers(&self) -> Result<Peers, NoPeers> {
+        let own = self
+            .seats
+            .entry_of(self.me)
+            .or_else(|| self.early_inheritance());
+        let Some((seat, own)) = self.seats.numbered().find(|(_, seat)| Some(*seat) == own) else {
             return Err(self.reason_for_no_seat());
         };
 
@@ -318,91 +357,40 @@ impl Seating<'_> {
 
     fn reason_for_no_seat(&self) -> NoPeers {
         if !self.policy.seeks_vote(&self.me) {
-            NoPeers::SeeksNoSeat(self.seats.size)
+            NoPeers::SeeksNoSeat(self.policy.target_size)
         } else if self.policy.has_live_majority() {
-            NoPeers::NoSeat(self.seats.size)
+            NoPeers::NoSeat(self.policy.target_size)
         } else {
             NoPeers::NoQuorum
         }
     }
 
     fn describe(&self, number: u32, seat: &Seat) -> Result<Peer, NoPeers> {
-        let status = if self.policy.heir_of(seat.holder).is_some() {
+        let policy = &self.policy;
+        let heir = policy
+            .heir_of(seat)
+            .filter(|heir| heir.ordinal == seat.ordinal);
+        let has_holder = !seat.is_vacant || seat.is_reserved();
+
+        let status = if heir.is_some() {
             PeerStatus::Alive
-        } else if seat.is_vacant || self.departure_of(seat.holder).is_some() {
+        } else if !has_holder || proof_of_departure(seat.holder, policy).is_some() {
             PeerStatus::Gone
-        } else if self.policy.is_live(&seat.holder) {
+        } else if policy.is_live(&seat.holder) {
             PeerStatus::Alive
         } else {
             PeerStatus::Down
         };
 
-        let ip = self.ip_of(seat.holder).or(seat.ip);
+        let ip = self.ip_of(seat.holder).filter(|_ip| has_holder).or(seat.ip);
         Ok(Peer {
             seat: number,
             ordinal: seat.ordinal,
             name: self.name_of(seat.holder),
             ip: ip.ok_or(NoPeers::UnknownAddress(number))?,
             status,
+            has_data: status != PeerStatus::Gone
+                && (seat.is_reserved() || policy.is_full(&seat.holder)),
         })
-    }
-
-    fn facts(&self) -> CreatorFacts {
-        let bootstrap = self.view.bootstrap;
-        let cluster_id = self.view.cluster.id;
-        let voters = self.policy.list.voters.iter();
-        let mut live_agents = self.view.membership.active().map(|agent| agent.id);
-
-        CreatorFacts {
-            me: self.me,
-            creation: self.seats.creation,
-            voters: voters.map(|id| (*id, self.voter_facts(*id))).collect(),
-            live_data_holder: live_agents.find(|id| self.policy.is_full(id)),
-            is_data_reported: bootstrap.has_report_about(cluster_id),
-            has_had_own_data: bootstrap.has_server_had_data(cluster_id),
-            is_own_server_empty: bootstrap.attestation() == Attestation::Empty
-                && bootstrap.server_use(cluster_id) == ServerUse::Unused,
-            awaits_ballot: self.intent.awaits_ballot,
-        }
-    }
-
-    fn voter_facts(&self, id: NodeId) -> VoterFacts {
-        let bootstrap = self.view.bootstrap;
-        let cluster_id = self.view.cluster.id;
-
-        let server = if id == self.me {
-            bootstrap.server_use(cluster_id)
-        } else {
-            let member = self.view.membership.members.get(&id);
-            member.map_or(ServerUse::Unused, |member| Notes::of(member).server)
-        };
-        VoterFacts {
-            server,
-            claims_data: self.policy.is_full(&id),
-            is_live: self.policy.is_live(&id),
-            is_terminated: self
-                .departure_of(id)
-                .is_some_and(|departure| departure.permits(Consequence::ReplaceCreator)),
-        }
-    }
-
-    fn departure_of(&self, id: NodeId) -> Option<Departure> {
-        proof_of_departure(id, &self.policy, self.hosts)
-    }
-
-    fn ip_of(&self, id: NodeId) -> Option<IpAddr> {
-        Some(self.view.membership.members.get(&id)?.addr.ip())
-    }
-
-    fn name_of(&self, id: NodeId) -> String {
-        if let Some(member) = self.view.membership.members.get(&id) {
-            return member.name.to_string();
-        }
-
-        let initial_config = self.view.cluster.initial_config.as_ref();
-        match initial_config.and_then(|initial_config| initial_config.founder(id)) {
-            Some(founder) => founder.name.to_string(),
-            None => id.to_string(),
-        }
     }
 }

@@ -8,9 +8,11 @@ use std::{
 
 use super::{
     announcement::Readiness,
+    content::Content,
     notes::Notes,
     schedule::Proposal,
     seats::Seats,
+    voter_hosts::VoterHosts,
     voter_list::{VoterList, Voters},
 };
 use crate::{
@@ -91,6 +93,9 @@ pub(super) fn target_size(list: &VoterList, cluster: &Cluster, membership: &Memb
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Policy<'a> {
     pub(super) list: &'a VoterList,
+    /// The last known seats. They are those of an earlier list only while this node fits them to the present one.
+    pub(super) seats: &'a Seats,
+    pub(super) hosts: &'a VoterHosts,
     pub(super) target_size: usize,
     pub(super) membership: &'a Membership,
     pub(super) bootstrap: &'a Bootstrap,
@@ -142,7 +147,7 @@ impl Policy<'_> {
 
         let candidates = next.iter().filter(|voter| match predecessor {
             Some(id) => id == **voter,
-            None => !self.is_full(voter),
+            None => !self.is_full(voter) && !self.is_outranked(**voter),
         });
         let (at, gone) = candidates
             .filter_map(|voter| Some((self.replaceable_at(*voter)?, *voter)))
@@ -155,29 +160,44 @@ impl Policy<'_> {
         })
     }
 
-    /// Returns a missing voter that a majority takes for permanently gone, and is willing to replace.
+    /// Returns a missing voter that may be replaced by any host, because it is gone and has no heir.
     pub(super) fn gone_voter(&self) -> Option<NodeId> {
-        let mut missing = self
-            .list
-            .voters
-            .iter()
-            .copied()
-            .filter(|id| !self.is_live(id));
-        missing.find(|id| {
-            let notes = self.live_voters().map(Notes::of);
-            let consents = notes.filter(|notes| !notes.keeps_voters && notes.gone.contains_key(id));
-            consents.count() > self.list.voters.len() / 2
-        })
+        let mut seats = self.seats.occupied();
+        let seat =
+            seats.find(|seat| self.is_agreed_gone(&seat.holder) && self.heir_of(seat).is_none());
+        Some(seat?.holder)
+    }
+
+    /// Returns true if every vacancy is kept for a host that has data.
+    pub(super) fn keeps_vacancies_for_data(&self) -> bool {
+        let awaited = self
+            .awaited_heirs()
+            .filter(|heir| !self.is_agreed_gone(heir));
+        let kept = awaited.chain(self.stranded_copy()).count();
+        self.has_vacancy() && self.list.voters.len() + kept >= self.target_size
+    }
+
+    /// Returns the voters, and the heirs for which seats are reserved.
+    pub(super) fn holders(&self) -> Voters {
+        let voters = self.list.voters.iter().copied();
+        voters.chain(self.awaited_heirs()).collect()
+    }
+
+    /// Returns true if a majority takes `id` for permanently gone, and is willing to replace it.
+    fn is_agreed_gone(&self, id: &NodeId) -> bool {
+        let notes = self.live_voters().map(Notes::of);
+        let consents = notes.filter(|notes| !notes.keeps_voters && notes.gone.contains_key(id));
+        !self.is_live(id) && consents.count() > self.list.voters.len() / 2
     }
 
     /// Returns the next list if this one is too long, as in the middle of a handover. The last seat is given up first.
-    pub(super) fn without_surplus(&self, seats: &Seats) -> Option<Voters> {
+    pub(super) fn without_surplus(&self) -> Option<Voters> {
         if !self.has_surplus() {
             return None;
         }
 
         let removable = self.surplus_voters();
-        let holders = seats.occupied().map(|seat| seat.holder);
+        let holders = self.seats.occupied().map(|seat| seat.holder);
         let removed = holders.filter(|id| removable.contains(id)).last()?;
 
         let mut next = self.list.voters.clone();
@@ -243,7 +263,8 @@ impl Policy<'_> {
             let is_waiting = seeks_vote(host)
                 && self.may_join(host.id)
                 && !silent.contains(&host.id)
-                && ReservedTag::Held.of(&host.tags).is_none();
+                && ReservedTag::Held.of(&host.tags).is_none()
+                && !Notes::of(host).has_refused_data;
             if is_waiting && voters.len() < self.target_size {
                 voters.insert(host.id);
             }
@@ -258,26 +279,32 @@ impl Policy<'_> {
         down.map(|member| member.addr).collect()
     }
 
-    /// Returns true if the last stored report of `id` says that its server has data.
+    /// Returns true if the server of `id` has data. Its report counts until its seat says so, and if it has no seat.
     pub(super) fn is_full(&self, id: &NodeId) -> bool {
-        self.bootstrap.claims_data(*id, self.cluster_id)
+        match self.seats.entry_of(*id).map(|seat| seat.content) {
+            Some(Content::Full) => true,
+            Some(Content::Lost) => false,
+            Some(Content::Unknown | Content::Empty) | None => {
+                self.bootstrap.claims_data(*id, self.cluster_id)
+            }
+        }
     }
 
-    /// Returns true if `id` may have the last copy of the data, because no live voter is known to have one.
+    /// Returns true if `id` may have the last copy of the data, because no other live voter is known to have one.
     pub(super) fn may_have_last_copy(&self, id: &NodeId) -> bool {
-        self.is_full(id) && !self.live_voters().any(|voter| self.is_full(&voter.id))
-    }
-
-    /// Returns the new agent that runs beside the data of `holder`, unless it is a voter already.
-    pub(super) fn heir_of(&self, holder: NodeId) -> Option<NodeId> {
-        let agent = self.bootstrap.current_agent_of(holder, self.cluster_id);
-        let is_heir = agent != holder && !self.list.voters.contains(&agent);
-        is_heir.then_some(agent)
+        let has_other_copy = |voter: &Member| {
+            voter.id != *id && self.is_full(&voter.id) && !Notes::of(voter).is_retiring
+        };
+        self.is_full(id) && !self.live_voters().any(has_other_copy)
     }
 
     fn heirs(&self) -> Voters {
-        let voters = self.list.voters.iter();
-        voters.filter_map(|voter| self.heir_of(*voter)).collect()
+        let heirs = self
+            .seats
+            .entries
+            .iter()
+            .filter_map(|seat| self.heir_of(seat));
+        heirs.map(|heir| heir.agent).collect()
     }
 
     pub(super) fn has_live_majority(&self) -> bool {
@@ -363,14 +390,17 @@ impl Policy<'_> {
             .any(|voter| Notes::of(voter).gone.contains_key(id))
     }
 
-    /// Returns the time from which a voter may be removed, or `None` if it is alive.
-    fn replaceable_at(&self, voter: NodeId) -> Option<Instant> {
+    /// Returns the time from which a voter may be removed, or `None` if it is alive and keeps its seat.
+    pub(super) fn replaceable_at(&self, voter: NodeId) -> Option<Instant> {
         let Some(member) = self.membership.members.get(&voter) else {
             return Some(self.started + UNKNOWN_DELAY);
         };
 
         match member.status {
-            MemberStatus::Alive | MemberStatus::Suspect => None,
+            MemberStatus::Alive | MemberStatus::Suspect => {
+                let gives_way = self.is_outranked(voter) && self.can_spare_live_voter();
+                gives_way.then_some(self.started)
+            }
             MemberStatus::Left => Some(member.since),
             MemberStatus::Failed => Some(member.since + FAILED_DELAY),
         }

@@ -30,7 +30,7 @@ impl Seating<'_> {
         }
 
         let is_in_cloud =
-            |voter: &NodeId| may_be_in_cloud(*voter, self.hosts, self.view.membership);
+            |voter: &NodeId| may_be_in_cloud(*voter, self.policy.hosts, self.view.membership);
         let lacks_listing = self.view.discovery.has_unheard_provider()
             && list.has_majority(|voter| answers(voter) || is_in_cloud(voter));
         if lacks_listing {
@@ -57,8 +57,10 @@ impl Seating<'_> {
         for seat in &self.seats.entries {
             if !seat.is_vacant && self.policy.is_live(&seat.holder) {
                 voters.insert(seat.holder);
-            } else if let Some(heir) = self.policy.heir_of(seat.holder) {
-                voters.insert(heir);
+            } else if let Some(heir) = self.policy.heir_of(seat)
+                && self.policy.is_full(&heir.agent)
+            {
+                voters.insert(heir.agent);
             } else if !seat.is_vacant {
                 return None;
             }
@@ -74,7 +76,7 @@ impl Seating<'_> {
 
     fn is_listed_as_running(&self, voter: NodeId) -> bool {
         let last_ip = self.seats.seat_of(voter).and_then(|(_, seat)| seat.ip);
-        is_listed_as_running(voter, last_ip, &self.policy, self.hosts, self.view)
+        is_listed_as_running(voter, last_ip, &self.policy, self.view)
     }
 
     /// Returns a new agent at the address of a full seat, if its server has not said yet whether it has that data.
@@ -82,7 +84,7 @@ impl Seating<'_> {
         let policy = &self.policy;
         let is_data_missing = policy.is_full(&seat.holder)
             && !policy.is_live(&seat.holder)
-            && policy.heir_of(seat.holder).is_none();
+            && policy.heir_of(seat).is_none();
         if !is_data_missing {
             return None;
         }

@@ -1,14 +1,18 @@
 //! Gives each voter a numbered seat, which its successor inherits, and an ordinal, which no other member ever has.
 //!
-//! The seats are part of the value that each ballot chooses. Releases before 0.9.0 stored lists without them.
+//! A seat also records whether its holder has data, and the ordinal of the data that it had before, so that this data can
+//! return to it. The seats are part of the value that each ballot chooses. Releases before 0.9.0 stored lists without them.
 //! An agent that has such a list derives the seats from the last ones that it knew, and the best derivation wins.
 
-use std::net::IpAddr;
+use std::{cmp::Reverse, net::IpAddr};
 
 use minicbor::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-use super::voter_list::{VoterList, Voters};
+use super::{
+    content::Content,
+    voter_list::{VoterList, Voters},
+};
 use crate::node::NodeId;
 
 /// The seats of one list of voters.
@@ -38,7 +42,7 @@ pub(super) struct Seats {
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode,
 )]
 pub(super) struct Seat {
-    /// The present holder, or the last one if the seat is vacant.
+    /// The present holder. A vacant seat has its last one, or the heir for which it is reserved.
     #[n(0)]
     pub(super) holder: NodeId,
     #[n(1)]
@@ -48,6 +52,20 @@ pub(super) struct Seat {
     pub(super) ip: Option<IpAddr>,
     #[n(3)]
     pub(super) is_vacant: bool,
+    #[n(4)]
+    #[cbor(default)]
+    #[serde(default)]
+    pub(super) content: Content,
+    /// The ordinal of the last data that has left this seat.
+    #[n(5)]
+    pub(super) former: Option<u32>,
+}
+
+/// A host without a seat that has the data of the member with this `ordinal`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Heir {
+    pub(super) agent: NodeId,
+    pub(super) ordinal: u32,
 }
 
 /// The last time that the seats had to be derived. All zero if every change has carried them.
@@ -109,19 +127,61 @@ pub(super) struct Hosts<'a> {
     /// The number of voters to aim for.
     pub(super) target_size: usize,
     pub(super) ip_of: &'a dyn Fn(NodeId) -> Option<IpAddr>,
-    /// Returns the agent that runs beside a former voter's data.
-    pub(super) current_agent_of: &'a dyn Fn(NodeId) -> NodeId,
+    pub(super) is_full: &'a dyn Fn(NodeId) -> bool,
+    pub(super) heir_of: &'a dyn Fn(&Seat) -> Option<Heir>,
+}
+
+impl Seat {
+    fn new(holder: NodeId, ordinal: u32, ip: Option<IpAddr>) -> Self {
+        Self {
+            holder,
+            ordinal,
+            ip,
+            is_vacant: false,
+            content: Content::Unknown,
+            former: None,
+        }
+    }
+
+    /// Returns true between the two ballots of an inheritance: the removal of the holder, and the addition of its heir.
+    pub(super) fn is_reserved(&self) -> bool {
+        self.is_vacant && self.content == Content::Full
+    }
+
+    pub(super) fn has_had_data(&self) -> bool {
+        self.has_used_ordinal() || self.former.is_some()
+    }
+
+    /// Returns true if the data with this `ordinal` is, or last was, in this seat.
+    pub(super) fn is_home_of(&self, ordinal: u32) -> bool {
+        self.ordinal == ordinal || self.former == Some(ordinal)
+    }
+
+    fn has_used_ordinal(&self) -> bool {
+        matches!(self.content, Content::Full | Content::Lost)
+    }
+
+    /// Separates the seat from any data that it has, and remembers whose that was.
+    fn release_data(&mut self) {
+        if self.has_used_ordinal() {
+            self.former = Some(self.ordinal);
+        }
+        self.content = Content::Unknown;
+    }
+
+    fn receive_data(&mut self, ordinal: u32) {
+        self.ordinal = ordinal;
+        self.content = Content::Full;
+        self.former = None;
+    }
 }
 
 impl Seats {
     /// Seats the initial members in the order of their ordinals.
     pub(super) fn initial(founders: impl Iterator<Item = (NodeId, IpAddr)>) -> Self {
-        let seats = (1..).zip(founders).map(|(ordinal, (holder, ip))| Seat {
-            holder,
-            ordinal,
-            ip: Some(ip),
-            is_vacant: false,
-        });
+        let seats = (1..)
+            .zip(founders)
+            .map(|(ordinal, (holder, ip))| Seat::new(holder, ordinal, Some(ip)));
         let entries: Vec<_> = seats.collect();
 
         Self {
@@ -167,7 +227,9 @@ impl Seats {
         };
 
         for seat in &mut seats.entries {
-            seat.is_vacant |= !next.voters.contains(&seat.holder);
+            if seat.is_vacant || !next.voters.contains(&seat.holder) {
+                vacate(seat, hosts);
+            }
         }
         for &voter in &next.voters {
             if !self.occupied().any(|seat| seat.holder == voter) {
@@ -191,37 +253,106 @@ impl Seats {
         seats
     }
 
-    /// Records the present address of the voter `id`.
-    pub(super) fn set_ip(&mut self, id: NodeId, ip: IpAddr) {
-        for seat in &mut self.entries {
-            if seat.holder == id && !seat.is_vacant {
-                seat.ip = Some(ip);
-            }
+    /// Returns the entry of the voter `id`, even if that still waits for a seat.
+    pub(super) fn entry_of(&self, id: NodeId) -> Option<&Seat> {
+        self.occupied().find(|seat| seat.holder == id)
+    }
+
+    pub(super) fn entry_mut(&mut self, id: NodeId) -> Option<&mut Seat> {
+        let position = self.position_of(id)?;
+        self.entries.get_mut(position)
+    }
+
+    /// Makes the voter `id`, which has lost its data, a new member in the same seat.
+    pub(super) fn renumber(&mut self, id: NodeId) {
+        if let Some(position) = self.position_of(id) {
+            self.renumber_at(position);
+            self.entries[position].content = Content::Empty;
         }
     }
 
-    /// Adds `voter` behind the seats. A new agent beside a former voter's data gets that voter's seat and ordinal
-    /// instead, because the server is the same member.
-    fn add(&mut self, voter: NodeId, hosts: &Hosts<'_>) {
-        let ip = (hosts.ip_of)(voter);
+    /// Gives the voter `id` the `ordinal` and the seat of the data that it has presented. The holder of that seat gets
+    /// the one that `id` leaves.
+    pub(super) fn give_back(&mut self, id: NodeId, ordinal: u32) {
+        let home = self
+            .entries
+            .iter()
+            .position(|seat| seat.is_home_of(ordinal));
+        let Some((own, home)) = self.position_of(id).zip(home) else {
+            return;
+        };
 
-        let inherited = self.entries.iter_mut().find(|seat| {
-            seat.is_vacant && seat.holder != voter && (hosts.current_agent_of)(seat.holder) == voter
-        });
-        if let Some(seat) = inherited {
-            seat.holder = voter;
-            seat.ip = ip.or(seat.ip);
+        if own != home {
+            for position in [own, home] {
+                if self.entries[position].has_used_ordinal()
+                    || self.entries[position].ordinal == ordinal
+                {
+                    self.renumber_at(position);
+                }
+            }
+            let former = self.entries[own].former;
+            self.entries.swap(own, home);
+            self.entries[own].former = former;
+        }
+        self.entries[home].receive_data(ordinal);
+    }
+
+    /// Makes `id` the creator on an operator's word. Earlier data then has no seat to return to.
+    pub(super) fn force_creator(&mut self, id: NodeId) {
+        self.creation.creator = Some(id);
+        self.creation.is_forced = true;
+
+        for seat in &mut self.entries {
+            seat.former = None;
+        }
+        if let Some(seat) = self.entry_mut(id) {
+            seat.content = Content::Empty;
+        }
+    }
+
+    /// Returns these seats as an agent of 0.9.0 passes them on.
+    pub(super) fn without_contents(&self) -> Self {
+        let mut seats = self.clone();
+        for seat in &mut seats.entries {
+            seat.content = Content::Unknown;
+            seat.former = None;
+        }
+        seats
+    }
+
+    /// Returns true if these are better derived than `other`, or are the same seats with their contents.
+    pub(super) fn is_better_than(&self, other: &Self) -> bool {
+        (self.without_contents(), Reverse(self)) < (other.without_contents(), Reverse(other))
+    }
+
+    fn position_of(&self, id: NodeId) -> Option<usize> {
+        let mut entries = self.entries.iter();
+        entries.position(|seat| seat.holder == id && !seat.is_vacant)
+    }
+
+    fn next_ordinal(&mut self) -> u32 {
+        self.highest_ordinal = self.highest_ordinal.saturating_add(1);
+        self.highest_ordinal
+    }
+
+    fn renumber_at(&mut self, position: usize) {
+        let ordinal = self.next_ordinal();
+        let seat = &mut self.entries[position];
+        seat.release_data();
+        seat.ordinal = ordinal;
+    }
+
+    /// Adds `voter` behind the seats, unless one is reserved for it.
+    fn add(&mut self, voter: NodeId, hosts: &Hosts<'_>) {
+        let mut seats = self.entries.iter_mut();
+        if let Some(seat) = seats.find(|seat| seat.is_reserved() && seat.holder == voter) {
             seat.is_vacant = false;
             return;
         }
 
-        self.highest_ordinal = self.highest_ordinal.saturating_add(1);
-        self.entries.push(Seat {
-            holder: voter,
-            ordinal: self.highest_ordinal,
-            ip,
-            is_vacant: false,
-        });
+        let ordinal = self.next_ordinal();
+        self.entries
+            .push(Seat::new(voter, ordinal, (hosts.ip_of)(voter)));
     }
 
     /// Moves the voters that wait for a seat into the vacant ones.
@@ -231,10 +362,21 @@ impl Seats {
         for voter in unseated.into_iter().filter(|entry| !entry.is_vacant) {
             // A host that returns, even with a new agent, gets its old seat if that is vacant, so that no two entries name it.
             let vacant = self.entries.iter_mut().filter(|seat| seat.is_vacant);
-            match vacant.min_by_key(|seat| (seat.holder != voter.holder, seat.ip != voter.ip)) {
+            let drawbacks = |seat: &&mut Seat| {
+                (
+                    seat.is_reserved(),
+                    seat.holder != voter.holder,
+                    seat.ip != voter.ip,
+                )
+            };
+            match vacant.min_by_key(drawbacks) {
                 Some(seat) => {
-                    let ip = voter.ip.or(seat.ip);
-                    *seat = Seat { ip, ..voter };
+                    seat.release_data();
+                    *seat = Seat {
+                        ip: voter.ip.or(seat.ip),
+                        former: seat.former,
+                        ..voter
+                    };
                 }
                 None => self.entries.push(voter),
             }
@@ -242,13 +384,33 @@ impl Seats {
     }
 
     /// Approaches `target_size`, by new seats for the voters that wait for one, or by dropping vacant seats from
-    /// the end. One in between stays, so that no seat is renumbered.
+    /// the end. One in between stays, so that no seat is renumbered. So does one that has had data, because a server such as
+    /// MinIO lays its data out by the number of its peers.
     fn resize(&mut self, target_size: usize) {
         self.size = self.size.max(target_size.min(self.entries.len()));
 
-        while self.size > target_size && self.entries.pop_if(|seat| seat.is_vacant).is_some() {
+        let is_unused = |seat: &mut Seat| seat.is_vacant && !seat.has_had_data();
+        while self.size > target_size && self.entries.pop_if(is_unused).is_some() {
             self.size -= 1;
         }
+    }
+}
+
+/// Makes `seat` vacant, or reserves it if the data has an heir.
+fn vacate(seat: &mut Seat, hosts: &Hosts<'_>) {
+    let heir = (hosts.heir_of)(seat);
+
+    if !seat.is_vacant {
+        if (hosts.is_full)(seat.holder) {
+            seat.content = Content::Full;
+        }
+        seat.release_data();
+        seat.is_vacant = true;
+    }
+    if let Some(heir) = heir {
+        seat.holder = heir.agent;
+        seat.ip = (hosts.ip_of)(heir.agent).or(seat.ip);
+        seat.receive_data(heir.ordinal);
     }
 }
 

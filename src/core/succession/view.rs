@@ -4,7 +4,6 @@ use crate::{
     bootstrap::{Bootstrap, Cluster},
     discovery::Discovery,
     membership::Membership,
-    node::NodeId,
 };
 
 /// What a node knows beside the succession's own state.
@@ -17,10 +16,10 @@ pub(crate) struct SuccessionView<'a> {
     pub(crate) discovery: &'a Discovery,
     /// True if gossip is encrypted, so that every member is trusted.
     pub(crate) has_key: bool,
-    /// The voter whose server's data this node has, because that one's agent has lost its state.
-    pub(crate) predecessor: Option<NodeId>,
     /// True if a server has listed the voters, or if the local one has a driver, which will.
     pub(crate) is_listed_by_server: bool,
+    /// True if a server's list has other voters than the agents', which ends the seats.
+    pub(crate) has_server_changed_list: bool,
     /// False if a server has listed the voters, or if this node's identity or state is in doubt.
     pub(crate) may_change: bool,
     /// True if a server has ever reported data of the cluster.

@@ -1,5 +1,7 @@
 //! Defines the request and response bodies of `/v1/peers`, and of the routes that change the seats.
 
+use std::num::NonZeroU16;
+
 use chronik_core::bootstrap::ClusterId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -8,15 +10,43 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Peers {
     /// The id of the agents' cluster.
-    pub(crate) cluster_id: ClusterId,
+    pub cluster_id: ClusterId,
     /// This host's seat, counted from 1. Its successor inherits it.
     pub seat: u32,
     /// This host's member number, which no other member ever has.
-    pub(crate) ordinal: u32,
-    /// True if this host creates the cluster. Its server must first report data to `PUT /v1/server`.
-    pub(crate) create: bool,
+    pub ordinal: u32,
+    /// True if this host creates the cluster. Its server must first report data.
+    pub create: bool,
     /// One peer for each seat, including this host, in the order of the seats.
     pub(crate) peers: Vec<Peer>,
+}
+
+impl Peers {
+    /// Returns the peers as `HOST:PORT,…`.
+    pub fn with_port(&self, port: NonZeroU16) -> String {
+        let addrs = self
+            .peers
+            .iter()
+            .map(|peer| format!("{}:{port}", peer.host));
+        Vec::from_iter(addrs).join(",")
+    }
+}
+
+/// The request body of `POST /v1/peers`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PeersRequest {
+    /// True if the server has data.
+    pub has_state: bool,
+    /// The cluster of that data, from an earlier answer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster_id: Option<ClusterId>,
+    /// The member that owns that data, from the same answer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ordinal: Option<u32>,
+    /// True if the server has no data because its last start has written nothing. It then keeps its ordinal.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unwritten: bool,
 }
 
 /// The present or last holder of a seat.
@@ -33,6 +63,9 @@ pub(crate) struct Peer {
     pub(crate) host: String,
     /// The state of the holder's agent.
     pub(crate) status: PeerStatus,
+    /// True if the holder's server has reported data, and is not gone.
+    #[serde(default)]
+    pub(crate) has_data: bool,
 }
 
 /// The state of a seat's holder.

@@ -91,7 +91,7 @@ pub struct VoterChangeRequest {
     /// that plan, and it is valid only once. If omitted, the request only returns a plan and changes nothing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ticket: Option<u64>,
-    /// True to make the change even if it may lose the only current copy of a stream, queue or partition.
+    /// True to make the change even if it may lose the only current copy of some data.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub i_will_lose_data: bool,
 }

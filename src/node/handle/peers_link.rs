@@ -4,6 +4,7 @@ use std::convert::Infallible;
 
 use chronik_core::{
     bootstrap::DataLoss,
+    machine::SeatReport,
     succession::{Asker, CreatorRefused, NoPeers, Peers, RenewalRefused},
 };
 use tokio::sync::{mpsc, oneshot};
@@ -18,17 +19,26 @@ pub(crate) enum PeersRequest {
         asker: Asker,
         reply: Reply<Peers, NoPeers>,
     },
-    /// The server reports data, and may be about to create the cluster.
-    CheckCreation { reply: Reply<(), NoPeers> },
+    CheckReport {
+        report: Box<SeatReport>,
+        reply: Reply<(), NoPeers>,
+    },
+    IsReportPending {
+        reply: Reply<bool, Infallible>,
+    },
     /// An operator's command to make this host the creator of the cluster.
     OrderCreation {
         loss: DataLoss,
         reply: Reply<(), CreatorRefused>,
     },
     /// An operator's command to give the seats of a lost majority to the waiting hosts.
-    RenewVoters { reply: Reply<bool, RenewalRefused> },
+    RenewVoters {
+        reply: Reply<bool, RenewalRefused>,
+    },
     /// An operator's word that the former host of the local data no longer runs it.
-    DeclareDataMoved { reply: Reply<bool, Infallible> },
+    DeclareDataMoved {
+        reply: Reply<bool, Infallible>,
+    },
 }
 
 /// The API's end of the channel. It is unconnected in a handle that an embedder has created.
@@ -45,10 +55,24 @@ impl PeersLink {
         self.send(|reply| PeersRequest::Ask { asker, reply }).await
     }
 
-    /// Fails if the server was told to create the cluster, and that no longer holds.
-    pub(crate) async fn check_creation(&self) -> Result<(), HandleError<NoPeers>> {
-        self.send(|reply| PeersRequest::CheckCreation { reply })
+    /// Fails if the reported data may not start on this host, or if the server may not create its cluster yet.
+    pub(crate) async fn check_report(
+        &self,
+        report: SeatReport,
+    ) -> Result<(), HandleError<NoPeers>> {
+        if self.0.is_none() {
+            return Ok(());
+        }
+
+        let report = Box::new(report);
+        self.send(|reply| PeersRequest::CheckReport { report, reply })
             .await
+    }
+
+    /// Returns true if the voters are about to agree that this host's seat is full.
+    pub(crate) async fn is_report_pending(&self) -> bool {
+        let is_pending = self.send(|reply| PeersRequest::IsReportPending { reply });
+        is_pending.await.unwrap_or(false)
     }
 
     /// Returns once this agent has accepted the command. The other voters have yet to agree.

@@ -103,7 +103,7 @@ pub(crate) fn snapshot(index: u64) -> Snapshot {
         view: Arc::default(),
         servers: ShownServers::default(),
         versions: Arc::default(),
-        voter_list: Default::default(),
+        roster: Default::default(),
         quorum: Arc::new(Quorum::forming(&membership, None)),
         membership: Arc::new(membership),
         founding: Arc::new(Status {

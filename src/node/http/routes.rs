@@ -156,6 +156,13 @@ fn peer_routes() -> Vec<Route> {
             "True if a launcher such as `exec` asks, which reports each start of the server.",
         ),
         post(
+            "/v1/peers",
+            "report whether the local server has data, and whose, and get this host's seat and peers",
+            peers::post,
+        )
+        .request_body::<api::peers::PeersRequest>()
+        .response_body::<api::peers::Peers>(),
+        post(
             "/v1/peers/creator",
             "make this host the one that creates the cluster",
             peers::appoint_creator,

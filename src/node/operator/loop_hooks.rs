@@ -229,7 +229,7 @@ impl LoopHooks {
         state
             .status
             .set_unreachable(machine.gossip().unreachable_members());
-        state.status.set_voter_list(machine.voter_list());
+        state.status.set_roster(machine.roster());
         state
             .status
             .set_renewal_refusal(machine.renewal_refusal(now));

@@ -10,9 +10,14 @@ use super::{
     state_dir::StateError,
 };
 
+/// The seats have a version of their own, because 0.9.0 can read those of version 2, and only drops their contents.
+const SEATS_VERSION: u32 = 2;
+
 #[derive(Serialize, Deserialize)]
 struct Stored {
     version: u32,
+    /// `None` for version 1, whose seats have no contents.
+    seats_version: Option<u32>,
     #[serde(flatten)]
     record: SuccessionRecord,
 }
@@ -29,6 +34,16 @@ pub(crate) fn load(state_dir: &Path) -> Result<Option<SuccessionRecord>, StateEr
     let path = SUCCESSION.path(state_dir);
     match SUCCESSION.read::<Stored>(state_dir) {
         Ok(None) => Ok(None),
+        Ok(Some(Stored {
+            seats_version: Some(version),
+            ..
+        })) if version > SEATS_VERSION => Err(StateError::Io {
+            path,
+            action: "read it",
+            error: io::Error::other(format!(
+                "its seats have version {version}: use the release that wrote them"
+            )),
+        }),
         Ok(Some(Stored { mut record, .. })) => {
             record.hosts = load_hosts(state_dir);
             Ok(Some(record))
@@ -73,6 +88,7 @@ pub(crate) fn save(state_dir: &Path, record: SuccessionRecord) -> io::Result<()>
     };
     let stored = Stored {
         version: SUCCESSION.version(),
+        seats_version: Some(SEATS_VERSION),
         record,
     };
     if hosts.hosts == load_hosts(state_dir) {

@@ -18,6 +18,7 @@ pub(crate) mod keys;
 pub(crate) mod maintenance;
 pub(crate) mod members;
 pub(crate) mod monitor;
+mod peers;
 pub(crate) mod reachability;
 pub(crate) mod rtt;
 pub(crate) mod servers;
@@ -107,6 +108,10 @@ pub(crate) enum Command {
     /// Prints a summary on a terminal, and otherwise the JSON response that met the condition.
     /// Exits with code 3 on timeout.
     Wait(wait::WaitArgs),
+    /// Wait for this host's seat, and print the peers of its server
+    ///
+    /// Run it before each start of your own server. Exits with code 1 if the data may not start on this host, and with code 3 on timeout.
+    Peers(peers::PeersArgs),
     /// Wait for the bootstrap decision, then start the server
     ///
     /// Renders the server's arguments, environment and configuration files from the decision, then runs it. etcd
@@ -290,6 +295,11 @@ impl Command {
                 wait_progress::run_interruptible(wait::run(&args, output), interrupt)
                     .await
                     .unwrap_or(Ok(Outcome::Stopped))
+            }
+            Self::Peers(args) => {
+                wait_progress::run_interruptible(Box::pin(peers::run(&args, output)), interrupt)
+                    .await
+                    .unwrap_or(Ok(Outcome::Failed))
             }
             Self::Exec(args) => Box::pin(crate::exec::run(args, output, interrupt)).await,
             Self::Join(args) => join_leave::join(args, output).await,

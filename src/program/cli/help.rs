@@ -98,7 +98,7 @@ const GROUPS: &[(&str, &[&str])] = &[
             "leave",
         ],
     ),
-    ("For scripts and probes", &["wait", "health"]),
+    ("For scripts and probes", &["peers", "wait", "health"]),
     (
         "Without an agent",
         &[
@@ -175,6 +175,11 @@ pub(super) const EXAMPLES: &[(&str, &str, &str)] = &[
         "wait",
         "wait --for quorum --timeout 5m",
         "blocks until there is a majority; exit code 3 after 5 minutes",
+    ),
+    (
+        "peers",
+        "peers --data-dir /var/lib/my-server",
+        "waits for a seat, and prints the peers and whether to create the cluster",
     ),
     (
         "exec",

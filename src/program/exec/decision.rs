@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, ffi::OsString, process::Command};
 
 use chronik_core::node::Endpoints;
+use chronik_core::succession::DataIdentity;
 use chronik_node::api::bootstrap::{
     BootstrapResponse, DecisionName, Founder, ReasonWithCause, ServerRequest,
 };
@@ -71,6 +72,7 @@ impl Decision {
     pub(super) async fn request(
         client: &Client,
         found: &DataDirInspection,
+        identity: Option<DataIdentity>,
         begun: bool,
         waiting: &mut WaitProgress<'_, '_>,
     ) -> Result<Self, CliError> {
@@ -92,6 +94,14 @@ impl Decision {
         if let Some(id) = found.configured_cluster {
             path += &format!("&configured_cluster={id}");
         }
+        if let Some(DataIdentity {
+            cluster_id,
+            ordinal,
+        }) = identity
+        {
+            path += &format!("&data_cluster={cluster_id}&data_ordinal={ordinal}");
+        }
+
         Ok(waiting
             .retry(async || client.put(&path, &request).await)
             .await?)

@@ -13,6 +13,7 @@ use chronik_servers::{
     launch::{
         data_dir::{DataDirInspection, EJECTED_FILE, RESUME_FILE, SUCCESSORS_FILE},
         error::ExecError,
+        seat_file,
     },
     snapshots::Snapshots,
 };
@@ -331,7 +332,12 @@ impl Launcher<'_, '_, '_> {
     /// Reports the data, and applies the agent's decision to the resume record.
     async fn request_decision(&mut self, found: &DataDirInspection) -> Result<Decision, CliError> {
         let begun = false;
-        let decision = Decision::request(self.client, found, begun, self.waiting).await?;
+        let identity = if self.uses_seat && found.has_state {
+            seat_file::read(self.dir)?
+        } else {
+            None
+        };
+        let decision = Decision::request(self.client, found, identity, begun, self.waiting).await?;
         // Without a record to fall back on, failed requests are retried again. `Pending` means that the agent will
         // decide shortly, so it gets the whole `--agent-timeout` anew.
         if decision.assessment().revokes_record() || self.agent_timeout == AgentTimeout::Never {
@@ -772,10 +778,16 @@ impl Launcher<'_, '_, '_> {
             return Ok(Next::Reopen);
         }
 
+        let identity = round.seat.as_ref().and_then(seat::identity);
+        if let Some(identity) = identity {
+            seat_file::write(self.dir, identity)?;
+        }
+
         // This inspects the data one last time, and increments any start counter in the directory.
         let starting = server.data.record_start()?;
         let begun = true;
-        let mut last_decision = Decision::request(client, &starting, begun, self.waiting).await?;
+        let mut last_decision =
+            Decision::request(client, &starting, identity, begun, self.waiting).await?;
         if !last_decision.allows_start() {
             return Ok(Next::Reopen);
         }

@@ -2,7 +2,9 @@
 
 use std::{collections::BTreeSet, ffi::OsString};
 
+use chronik_core::succession::DataIdentity;
 use chronik_servers::launch::error::ExecError;
+use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::server_config::ServerConfigArgs;
@@ -70,6 +72,11 @@ pub(super) async fn wait(
     Ok(waiting
         .retry(async || client.get_json("/v1/peers?look=true").await)
         .await?)
+}
+
+/// Returns the identity that the server's data has if it starts on this `answer` of `GET /v1/peers`.
+pub(super) fn identity(answer: &Value) -> Option<DataIdentity> {
+    DataIdentity::deserialize(answer).ok()
 }
 
 /// Adds the fields of an `answer` of `GET /v1/peers` to the `values` for templates.

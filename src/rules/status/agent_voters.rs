@@ -6,7 +6,7 @@ use chronik_core::{
     bootstrap::{Cluster, Reason},
     membership::{Member, ReservedTag, held_back::HeldBack},
     problem_code::Code,
-    succession::{self, MissingCreator, Obstacle, RenewalRefused},
+    succession::{self, Obstacle, RenewalRefused},
 };
 
 use super::{
@@ -14,6 +14,7 @@ use super::{
     command::Command,
     facts::Facts,
     problem::Problem,
+    seat_data,
     situation::{Phase, Situation},
     voters::VoterState,
 };
@@ -46,17 +47,15 @@ pub(super) fn missing_voter_advice(
     }
 
     let facts = situation.facts;
-    let report = facts.voter_list;
+    let report = facts.roster;
     let waiting = candidates(facts, cluster);
     let is_gone = facts.departure_of(voter.id).is_some();
 
-    let has_data = voter
-        .id
-        .is_some_and(|id| report.missing_with_data.contains(&id));
-    if has_data && report.may_miss_last_copy && !is_gone {
+    let has_data = voter.id.is_some_and(|id| report.full.contains(&id));
+    if voter.id.is_some_and(|id| report.last_copies.contains(&id)) && !is_gone {
         let text = format!(
             "keep its disk, which may have the last copy of the data: no live voter has reported any, so {} keeps its \
-             seat until its instance is terminated",
+             seat until its instance is terminated, or `voters replace` has --i-will-lose-data",
             voter.name
         );
         return vec![Advice::Text(text)];
@@ -156,10 +155,10 @@ pub(super) fn list_problems(situation: &Situation<'_>) -> Vec<Problem> {
     if situation.facts.cluster_of_agents().is_none() {
         return Vec::new();
     }
-    let report = situation.facts.voter_list;
+    let report = situation.facts.roster;
     let mut problems = Vec::from_iter(unlisted_hosts(situation));
 
-    problems.extend(report.missing_creator.as_ref().map(missing_creator));
+    problems.extend(seat_data::problems(report));
 
     let is_recent = |at| situation.facts.now < at + NEW_LIST_NOTE_TIME;
     if report.restarted_at.is_some_and(is_recent) {
@@ -180,33 +179,11 @@ pub(super) fn list_problems(situation: &Situation<'_>) -> Vec<Problem> {
     problems
 }
 
-/// A cluster that began before it could have a creator is probably running, so that case is only a note.
-fn missing_creator(cause: &MissingCreator) -> Problem {
-    let problem = match cause {
-        MissingCreator::Lost(name) => {
-            let message = format!(
-                "{name} was chosen to create the cluster, but is down or gone, and no other server \
-                 has reported data"
-            );
-            Problem::new(Code::CreatorMissing, None, message)
-        }
-        MissingCreator::NeverChosen => {
-            let message = "no host is told to create the cluster, because a server may have \
-                           started earlier without reporting its data";
-            Problem::note(Code::CreatorMissing, None, message)
-        }
-    };
-    problem.with_fix(
-        "a server that has data must report it to PUT /v1/server; if none has any, and none is \
-         creating it, run `chronik-agent bootstrap create` on one host that holds a seat",
-    )
-}
-
 /// Returns a problem if the list is shorter than it should be.
 pub(super) fn vacancy(situation: &Situation<'_>) -> Option<Problem> {
     let facts = situation.facts;
     let cluster = facts.cluster_of_agents()?;
-    let target = facts.voter_list.target_size;
+    let target = facts.roster.target_size;
     if cluster.voters.len() >= target {
         return None;
     }
@@ -245,7 +222,7 @@ fn unlisted_hosts(situation: &Situation<'_>) -> Option<Problem> {
 
 pub(super) fn lost_quorum(situation: &Situation<'_>) -> Problem {
     let membership = situation.facts.membership;
-    let size = situation.facts.voter_list.target_size;
+    let size = situation.facts.roster.target_size;
     let hosts: Vec<_> = membership.active_servers().collect();
     let missing = situation.unseen_but_existing();
 
@@ -283,11 +260,11 @@ pub(super) fn renewal_advice(situation: &Situation<'_>) -> Option<String> {
 
     let reason = if has_rival {
         "a second cluster has the same name".to_owned()
-    } else if facts.voter_list.has_had_server {
+    } else if facts.roster.has_had_server {
         "a server has reported data".to_owned()
     } else if !can_list_hosts {
         "their providers cannot confirm that a host is gone".to_owned()
-    } else if let Some(obstacle) = &facts.voter_list.obstacle {
+    } else if let Some(obstacle) = &facts.roster.obstacle {
         describe_obstacle(situation, obstacle)
     } else {
         let text = "the agents choose new voters once the missing ones are terminated and every \
@@ -323,7 +300,7 @@ fn describe_obstacle(situation: &Situation<'_>, obstacle: &Obstacle) -> String {
 pub(super) fn unseated_heirs(situation: &Situation<'_>) -> Option<Problem> {
     let facts = situation.facts;
     let is_made_up =
-        facts.voter_list.lacks_majority && facts.quorum.voters_alive >= facts.quorum.required;
+        facts.roster.lacks_majority && facts.quorum.voters_alive >= facts.quorum.required;
     if !is_made_up {
         return None;
     }

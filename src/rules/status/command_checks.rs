@@ -49,7 +49,8 @@ fn seat_change<'a>(facts: &'a Facts<'_>) -> Option<SeatChange<'a>> {
         membership: facts.membership,
         cluster: facts.cluster_of_agents()?,
         quorum: facts.quorum,
-        size: facts.voter_list.target_size,
+        size: facts.roster.target_size,
+        last_copies: &facts.roster.last_copies,
         unreachable: facts.contact.unreachable,
     })
 }

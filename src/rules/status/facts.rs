@@ -13,8 +13,9 @@ use chronik_core::{
     node::NodeId,
     problem_code::Code,
     quorum::Quorum,
+    roster::Roster,
     shared_state::verdict::Verdict,
-    succession::{Departure, RenewalRefused, VoterListReport},
+    succession::{Departure, RenewalRefused},
     view::View,
     wire::{EncryptionStatus, ForeignSender},
 };
@@ -36,7 +37,7 @@ pub struct Facts<'a> {
     pub membership: &'a Membership,
     pub bootstrap: &'a bootstrap::Status,
     pub quorum: &'a Quorum,
-    pub voter_list: &'a VoterListReport,
+    pub roster: &'a Roster,
     pub encryption: &'a EncryptionStatus,
     /// The planners' verdict, unless it is outdated.
     pub verdict: Option<&'a Verdict>,
@@ -207,7 +208,7 @@ impl Facts<'_> {
     /// Returns the cluster, if the agents keep its voters themselves.
     pub(super) fn cluster_of_agents(&self) -> Option<&bootstrap::Cluster> {
         let has_driver = self.server.is_some() || self.verdict.is_some();
-        if has_driver || self.voter_list.source != VoterSource::Agents {
+        if has_driver || self.roster.source != VoterSource::Agents {
             return None;
         }
         self.bootstrap.cluster.as_ref()
@@ -215,7 +216,7 @@ impl Facts<'_> {
 
     /// Returns the evidence that the voter with this id will not return.
     pub(super) fn departure_of(&self, id: Option<NodeId>) -> Option<Departure> {
-        self.voter_list.gone.get(&id?).copied()
+        self.roster.gone.get(&id?).copied()
     }
 
     pub(super) fn has_only_agents(&self) -> bool {

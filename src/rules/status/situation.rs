@@ -369,10 +369,7 @@ fn phase(facts: &Facts<'_>, voters: &[VoterState], available: usize) -> Phase {
     if quorum.status == QuorumStatus::Conflict {
         return Phase::Conflict;
     }
-    if facts
-        .server_signs()
-        .is_discovery_only(facts.voter_list.source)
-    {
+    if facts.server_signs().is_discovery_only(facts.roster.source) {
         return Phase::DiscoveryOnly;
     }
 

@@ -43,8 +43,12 @@ pub const SUCCESSORS_FILE: &str = ".chronik-successors.json";
 pub const EJECTED_FILE: &str = ".chronik-ejected";
 /// Marks the data of a new server that the others may take for a complete copy, although it is not.
 pub const FIRST_COPY_FILE: &str = ".chronik-first-copy";
+/// The cluster and the ordinal of a server that starts from its seat.
+pub const SEAT_FILE: &str = ".chronik-seat.json";
 /// Directory entries that do not count as server data: the files of `exec`, and `lost+found` on a new file system.
-const IGNORED_ENTRIES: [&str; 14] = [
+const IGNORED_ENTRIES: [&str; 16] = [
+    SEAT_FILE,
+    ".chronik-seat.json.chronik-agent",
     FIRST_COPY_FILE,
     ".chronik-first-copy.chronik-agent",
     SUCCESSORS_FILE,

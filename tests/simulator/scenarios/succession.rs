@@ -3,6 +3,8 @@
 mod data;
 mod defaults;
 mod group;
+mod identity;
+mod own_servers;
 mod refresh;
 mod renewal;
 mod restarts;

@@ -80,6 +80,8 @@ struct ServerDissent {
 struct HostTurnover {
     /// The voters of this cluster, if it has no server and its agents have changed them.
     successors: Option<Successors>,
+    /// True if a launcher starts the local server only on an answer about its seat.
+    follows_seats: bool,
     /// The earlier agents of the local data whose hosts no longer run it.
     stopped_agents: BTreeSet<NodeId>,
 }
@@ -152,6 +154,15 @@ impl DecisionInputs {
         let has_changed = self.turnover.successors != successors;
         self.turnover.successors = successors;
         has_changed
+    }
+
+    pub(crate) fn follows_seats(&self) -> bool {
+        self.turnover.follows_seats
+    }
+
+    /// Returns true if that has changed.
+    pub(crate) fn set_follows_seats(&mut self, follows_seats: bool) -> bool {
+        std::mem::replace(&mut self.turnover.follows_seats, follows_seats) != follows_seats
     }
 
     /// Returns true if `id` is an earlier agent of the local data, and its host no longer runs that data.

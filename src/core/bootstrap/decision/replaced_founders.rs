@@ -67,7 +67,9 @@ pub(super) fn adapt(
         group
     };
     match decision {
-        Decision::Join(_) if has_lost_data && may_be_member && !has_driver => {
+        Decision::Join(_)
+            if has_lost_data && may_be_member && !has_driver && !inputs.follows_seats() =>
+        {
             let reasons = vec![Reason::ServerStateLost {
                 cluster_id: cluster.id,
             }];

@@ -4,7 +4,7 @@ use crate::bootstrap::cluster::{Cluster, Voter, initial_config::ClusterId};
 
 /// The agents' own list of voters, or the list from one of those voters' servers.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) struct Successors {
+pub struct Successors {
     pub(crate) cluster_id: ClusterId,
     pub(crate) voters: Vec<Voter>,
     /// The version of a server's list; `None` for the agents' own.

@@ -26,6 +26,8 @@ pub(super) struct CurrentCluster<'a> {
     /// The list in effect, if a server has reported one.
     list: Option<AuthoritativeReport<'a>>,
     trusted_lists: Vec<AuthoritativeReport<'a>>,
+    /// The voters that the agents have chosen. A new agent finds out from their reports whose server it has.
+    successors: BTreeSet<NodeId>,
     /// The clusters that an operator or a recovery has given up.
     abandoned: BTreeSet<ClusterId>,
 }
@@ -45,6 +47,10 @@ impl<'a> CurrentCluster<'a> {
         }
         abandoned.retain(|other| !active.clusters.contains_key(other));
 
+        let successors = inputs
+            .successors(id)
+            .into_iter()
+            .flat_map(|successors| &successors.voters);
         let authority = record.authority();
         let trusted = authority.authoritative_nodes(id, initial_config, &is_alive);
         Some(Self {
@@ -54,6 +60,7 @@ impl<'a> CurrentCluster<'a> {
                 .select_voter_list(id, initial_config, &is_alive)
                 .list,
             trusted_lists: authority.authoritative_reports(id, initial_config, &is_alive),
+            successors: successors.filter_map(|voter| voter.id).collect(),
             abandoned,
         })
     }
@@ -80,7 +87,8 @@ impl<'a> CurrentCluster<'a> {
     /// forgotten.
     fn depends_on(&self, reporter: NodeId, report: &Report) -> bool {
         let is_rival = |id| id != self.cluster.id && !self.abandoned.contains(&id);
-        if self.cluster.has_voter(reporter) || report.claimed_clusters().any(is_rival) {
+        let is_voter = self.cluster.has_voter(reporter) || self.successors.contains(&reporter);
+        if is_voter || report.claimed_clusters().any(is_rival) {
             return true;
         }
 

@@ -19,7 +19,7 @@ use crate::bootstrap::{
         signed_server_report::{GroupReport, ListIndex},
     },
     server_report::{EstablishedReport, ReportRefused, ServerReport},
-    storage::{data_progress, record::BootstrapRecord, start_history::StartHistory},
+    storage::{data_progress, record::BootstrapRecord},
 };
 use crate::node::NodeId;
 
@@ -33,9 +33,6 @@ impl Bootstrap {
         }
         if report.has_state {
             self.inputs.end_wait();
-        } else if let Some(history) = &self.paxos.record().notes {
-            self.paxos
-                .update_start_history(history.cluster_id, StartHistory::record_empty_server);
         }
 
         // If a server that was told to join now has data, that data is attributed to the joined cluster.

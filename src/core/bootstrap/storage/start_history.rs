@@ -123,18 +123,6 @@ pub(crate) enum EmptyServerClass {
     PossibleDataLoss,
 }
 
-/// What the local server may have done, as far as its agent knows.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
-pub(crate) enum ServerUse {
-    /// It has not been allowed to start, or has since reported that it is empty.
-    #[default]
-    Unused,
-    /// It has been given its peers, and may have joined them.
-    Answered,
-    /// It has reported data, or may have created a cluster on the decision to bootstrap.
-    Started,
-}
-
 impl StartHistory {
     /// Creates an empty start history for a cluster.
     pub(crate) fn new(cluster_id: ClusterId) -> Self {
@@ -154,30 +142,31 @@ impl StartHistory {
         self.begun || self.told != BootstrapRecipient::Nobody
     }
 
-    /// Returns what the server may have done. `report` is its last one, if it has made any since the agent started.
-    pub(crate) fn server_use(&self, report: Option<&ServerReport>) -> ServerUse {
-        let is_known_to_be_new = report.is_some_and(|report| {
-            !report.has_state && self.classify_empty_server(report) == EmptyServerClass::New
-        });
-        let has_peers = self.told.has_peers();
-        let may_have_created = self.begun || (self.may_have_started() && !has_peers);
-
-        if may_have_created && !is_known_to_be_new {
-            ServerUse::Started
-        } else if has_peers {
-            ServerUse::Answered
+    /// Records that the server has been given its peers, and whether it was told to `create` the cluster. `has_data` is
+    /// true if it has reported any.
+    pub(crate) fn record_peers_given(&mut self, create: bool, has_data: bool) {
+        // The creator's first start may yet fail without a write. Without data, a decision that was given out is the only
+        // sign that a server may run.
+        let is_still_needed = if has_data {
+            self.was_told_to_create()
         } else {
-            ServerUse::Unused
+            self.has_given_decision()
+        };
+
+        if create {
+            self.told = BootstrapRecipient::creator();
+        } else if !is_still_needed {
+            self.told = BootstrapRecipient::peers_request();
         }
     }
 
-    /// Records that the server has been given its peers, and whether it was told to `create` the cluster.
-    pub(crate) fn record_peers_given(&mut self, create: bool) {
-        self.told = if create {
-            BootstrapRecipient::creator()
-        } else {
-            BootstrapRecipient::peers_request()
-        };
+    pub(crate) fn has_been_given_peers(&self) -> bool {
+        self.told.has_peers()
+    }
+
+    /// Returns true if any caller has been given the decision to bootstrap.
+    pub(crate) fn has_given_decision(&self) -> bool {
+        self.told != BootstrapRecipient::Nobody && !self.told.has_peers()
     }
 
     /// Returns true if the server starts from its peers, and not from the decision, and has reported data.
@@ -185,16 +174,9 @@ impl StartHistory {
         self.told.has_peers() && self.begun
     }
 
-    /// Returns true if the server's last answer told it to create the cluster, and it has not reported data since.
-    pub(crate) fn is_about_to_create(&self) -> bool {
-        self.told == BootstrapRecipient::creator() && !self.begun
-    }
-
-    /// Records that nothing has come of the peers that the server was given.
-    pub(crate) fn record_empty_server(&mut self) {
-        if self.told.has_peers() {
-            self.told = BootstrapRecipient::Nobody;
-        }
+    /// Returns true if the last answer that the server got without data told it to create the cluster.
+    pub(crate) fn was_told_to_create(&self) -> bool {
+        self.told == BootstrapRecipient::creator()
     }
 
     /// Records that the server has been started, with its member number if it has one. `is_newcomer` is true if it adds

@@ -53,17 +53,191 @@ fn replaced_voter_that_returns_is_a_new_member() {
 }
 
 #[test]
-fn new_agent_beside_a_voters_data_keeps_its_ordinal() {
-    let seats = change(&founded([1, 2, 3]), &[1, 3], 3);
+fn seat_is_reserved_for_its_heir_between_the_two_ballots() {
     let hosts = Hosts {
-        current_agent_of: &|agent| if agent == id(2) { id(9) } else { agent },
+        heir_of: &|seat| {
+            (seat.ordinal == 2).then(|| Heir {
+                agent: id(9),
+                ordinal: 2,
+            })
+        },
         ..hosts(3)
     };
+    let seats = founded([1, 2, 3]).follow(&list(1, &[1, 3]), &hosts);
+    assert!(seats.entries[1].is_reserved());
+    assert_eq!(holders(&seats), [Some(1), None, Some(3)]);
 
-    let seats = seats.follow(&list(2, &[1, 3, 9]), &hosts);
+    let seats = change(&seats, &[1, 3, 9], 3);
 
     assert_eq!(holders(&seats), [Some(1), Some(9), Some(3)]);
     assert_eq!(ordinals(&seats), [1, 2, 3]);
+    assert_eq!(
+        (seats.entries[1].content, seats.entries[1].ip),
+        (Content::Full, Some(ip(9)))
+    );
+}
+
+#[test]
+fn newcomer_takes_a_reserved_seat_last() {
+    let hosts = Hosts {
+        heir_of: &|seat| {
+            (seat.ordinal == 1).then(|| Heir {
+                agent: id(9),
+                ordinal: 1,
+            })
+        },
+        ..hosts(3)
+    };
+    let seats = founded([1, 2, 3]).follow(&list(1, &[3]), &hosts);
+
+    let seats = change(&seats, &[3, 7], 3);
+    assert_eq!(holders(&seats), [None, Some(7), Some(3)]);
+
+    let seats = change(&seats, &[3, 7, 8], 3);
+    assert_eq!(
+        (ordinals(&seats), formers(&seats)),
+        (vec![5, 4, 3], vec![Some(1), None, None])
+    );
+}
+
+#[test]
+fn seat_remembers_its_data_through_empty_holders() {
+    let seats = change(&filled([1, 2, 3]), &[1, 3], 3);
+    let seats = change(&seats, &[1, 3, 4], 3);
+    let seats = change(&seats, &[1, 3], 3);
+    let mut seats = change(&seats, &[1, 3, 5], 3);
+    assert_eq!(
+        (ordinals(&seats), formers(&seats)),
+        (vec![1, 5, 3], vec![None, Some(2), None])
+    );
+    assert_eq!(seats.entries[1].content, Content::Unknown);
+
+    seats.give_back(id(5), 2);
+
+    assert_eq!(
+        (ordinals(&seats), formers(&seats)),
+        (vec![1, 2, 3], vec![None; 3])
+    );
+    assert_eq!(seats.entries[1].content, Content::Full);
+}
+
+#[test]
+fn report_of_an_earlier_release_makes_a_seat_remember_its_data() {
+    let hosts = Hosts {
+        is_full: &|agent| agent == id(2),
+        ..hosts(3)
+    };
+
+    let seats = founded([1, 2, 3]).follow(&list(1, &[3]), &hosts);
+
+    assert_eq!(formers(&seats), [None, Some(2), None]);
+}
+
+#[test]
+fn holders_of_swapped_volumes_swap_their_seats() {
+    let mut seats = filled([1, 2, 3]);
+    seats.entries[0].content = Content::Lost;
+    seats.entries[1].content = Content::Lost;
+
+    seats.give_back(id(1), 2);
+    seats.give_back(id(2), 1);
+
+    assert_eq!(holders(&seats), [Some(2), Some(1), Some(3)]);
+    assert_eq!(
+        (ordinals(&seats), formers(&seats)),
+        (vec![1, 2, 3], vec![None; 3])
+    );
+    assert_eq!(seats.entries[0].ip, Some(ip(2)));
+}
+
+#[test]
+fn holder_that_has_lost_its_data_becomes_a_new_member_in_its_seat() {
+    let mut seats = filled([1, 2, 3]);
+    seats.entries[1].content = Content::Lost;
+
+    seats.renumber(id(2));
+
+    assert_eq!(
+        (ordinals(&seats), formers(&seats)),
+        (vec![1, 4, 3], vec![None, Some(2), None])
+    );
+    assert_eq!(seats.entries[1].content, Content::Empty);
+}
+
+#[test]
+fn operators_creator_leaves_no_seat_for_earlier_data() {
+    let mut seats = change(&filled([1, 2, 3]), &[1, 3], 3);
+
+    seats.force_creator(id(3));
+
+    assert_eq!(formers(&seats), [None; 3]);
+    assert_eq!(seats.entries[2].content, Content::Empty);
+    assert_eq!(
+        (seats.creation.creator, seats.creation.is_forced),
+        (Some(id(3)), true)
+    );
+}
+
+#[test]
+fn smaller_size_keeps_the_last_seat_if_it_has_had_data() {
+    let seats = change(&filled([1, 2, 3]), &[1, 2], 2);
+
+    assert_eq!(holders(&seats), [Some(1), Some(2), None]);
+}
+
+#[test]
+fn seats_with_contents_are_better_than_the_same_without() {
+    let seats = change(&change(&filled([1, 2, 3]), &[2, 3], 3), &[2, 3, 4], 3);
+    let stripped = seats.without_contents();
+
+    assert!(seats.is_better_than(&stripped));
+    assert!(!stripped.is_better_than(&seats) && !seats.is_better_than(&seats));
+}
+
+#[test]
+fn tag_has_the_contents() {
+    let mut seats = change(&change(&filled([1, 2, 3]), &[2, 3], 3), &[2, 3, 4], 3);
+    seats.entries[2].content = Content::Lost;
+    let list = list(2, &[2, 3, 4]);
+
+    let tag = encode_seats(&seats, &list);
+
+    assert_eq!(
+        tag,
+        "3;4;0;0;;;2/4/10.0.0.4//1,0/2/10.0.0.2/f,1/3/10.0.0.3/l"
+    );
+    assert_eq!(decode_seats(&tag, &list), Some(seats));
+}
+
+#[test]
+fn seat_from_an_agent_without_contents_is_unknown() {
+    let bytes = minicbor::to_vec((id(1), 7_u32, Some(ip(1)), false)).unwrap();
+
+    let seat: Seat = minicbor::decode(&bytes).unwrap();
+
+    assert_eq!(seat, Seat::new(id(1), 7, Some(ip(1))));
+}
+
+#[test]
+fn returning_host_takes_its_own_vacant_seat() {
+    let seats = change(&founded([1, 2, 3]), &[3], 3);
+    let moved = Hosts {
+        ip_of: &|_agent| Some(ip(1)),
+        ..hosts(3)
+    };
+    let new_agent = Hosts {
+        ip_of: &|_agent| Some(ip(2)),
+        ..hosts(3)
+    };
+
+    assert_eq!(
+        holders(&seats.follow(&list(2, &[2, 3]), &moved)),
+        [None, Some(2), Some(3)]
+    );
+    assert_eq!(
+        holders(&seats.follow(&list(2, &[9, 3]), &new_agent)),
+        [None, Some(9), Some(3)]
+    );
 }
 
 #[test]
@@ -170,12 +344,25 @@ fn hosts(target_size: usize) -> Hosts<'static> {
     Hosts {
         target_size,
         ip_of: &|agent| Some(ip(agent.as_bytes()[0])),
-        current_agent_of: &|agent| agent,
+        is_full: &|_agent| false,
+        heir_of: &|_seat| None,
     }
 }
 
 fn founded(founders: [u8; 3]) -> Seats {
     Seats::initial(founders.into_iter().map(|host| (id(host), ip(host))))
+}
+
+fn filled(founders: [u8; 3]) -> Seats {
+    let mut seats = founded(founders);
+    for seat in &mut seats.entries {
+        seat.content = Content::Full;
+    }
+    seats
+}
+
+fn formers(seats: &Seats) -> Vec<Option<u32>> {
+    seats.numbered().map(|(_, seat)| seat.former).collect()
 }
 
 #[track_caller]

@@ -15,14 +15,19 @@ pub(super) fn handle_request(
 ) {
     match request {
         PeersRequest::Ask { asker, reply } => match machine.ask_for_peers(asker, now) {
-            Ok(peers) if asker == Asker::Server && !machine.is_answer_durable(&peers) => {
+            Ok(peers) if peers.create && asker != Asker::Observer && !machine.is_durable() => {
                 replies.reply_after_write(reply, Ok(peers));
             }
             answer => replies.reply_after_iteration(reply, answer.map_err(HandleError::Refused)),
         },
-        PeersRequest::CheckCreation { reply } => {
-            let checked = machine.check_creation().map_err(HandleError::Refused);
+        PeersRequest::CheckReport { report, reply } => {
+            let checked = machine
+                .check_report(*report, now)
+                .map_err(HandleError::Refused);
             replies.reply_after_iteration(reply, checked);
+        }
+        PeersRequest::IsReportPending { reply } => {
+            replies.reply_after_iteration(reply, Ok(machine.is_report_pending(now)));
         }
         PeersRequest::OrderCreation { loss, reply } => {
             replies.reply_after_write(reply, machine.order_creation(loss, now));

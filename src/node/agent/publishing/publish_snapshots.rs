@@ -367,7 +367,7 @@ impl Publisher {
         let is_conflict = next.quorum.status == QuorumStatus::Conflict;
         let signs = next.server_signs();
         let lists_members =
-            signs.lists_members_as_servers(machine.voter_list().source, view.is_complete());
+            signs.lists_members_as_servers(machine.roster().source, view.is_complete());
         let list = if lists_members && !is_conflict {
             member_servers::list(next, view)
         } else {
@@ -460,7 +460,7 @@ fn snapshot(
         view: Arc::default(),
         servers: ShownServers::default(),
         versions: Arc::default(),
-        voter_list: machine.voter_list().clone(),
+        roster: machine.roster().clone(),
     }
 }
 

@@ -35,6 +35,8 @@ use crate::{
 
 /// How long a permanent leave waits for the voters to take note.
 const RETIREMENT_TIMEOUT: Duration = Duration::from_secs(5);
+const LAST_COPY: &str = "this host may have the last copy of the data: wait until another server has reported \
+                         data; the agent keeps running";
 const JOIN_BODY_HINT: &str = r#"send {"addrs":["10.0.0.1:7946"]}"#;
 
 /// Handles `POST /v1/join`. The status is 200 even if no address responds; the body has the result for each.
@@ -65,10 +67,16 @@ pub(crate) async fn leave(State(api): State<Api>) -> Result<Response, Problem> {
 /// Tells the voters that this host will not return, and then leaves.
 pub(crate) async fn leave_for_good(State(api): State<Api>) -> Result<Response, Problem> {
     let handle = &api.handle;
-    if handle.voter_list().source != VoterSource::Agents {
+    if handle.roster().source != VoterSource::Agents {
         return Err(Problem::conflict(
             &"the agents keep no list of voters: remove any server from its cluster, and use /v1/leave",
         ));
+    }
+
+    // The announcement frees the seat, so this check comes before it. It is repeated below, because two may leave at once.
+    let snapshot = handle.snapshot();
+    if snapshot.roster.last_copies.contains(&snapshot.about.id) {
+        return Err(Problem::conflict(&LAST_COPY));
     }
 
     let mut retirement = Retirement::announce(handle);
@@ -82,7 +90,11 @@ pub(crate) async fn leave_for_good(State(api): State<Api>) -> Result<Response, P
         .await
         .ok();
 
-    if would_end_quorum(&handle.snapshot()) {
+    let snapshot = handle.snapshot();
+    if snapshot.roster.last_copies.contains(&snapshot.about.id) {
+        return Err(Problem::conflict(&LAST_COPY));
+    }
+    if would_end_quorum(&snapshot) {
         return Err(Problem::conflict(
             &"this would end the quorum permanently, because too few other voters stay; \
               the agent keeps running",

@@ -2,7 +2,7 @@
 
 pub(crate) mod last_report;
 
-use std::sync::Arc;
+use std::{fmt::Display, str::FromStr, sync::Arc};
 
 use axum::{
     body::Body,
@@ -13,13 +13,17 @@ use axum::{
 use bytes::Bytes;
 use chronik_core::{
     bootstrap::{ClusterId, Decision, ServerId, ServerReport, Status},
+    machine::SeatReport,
     node::Epoch,
-    succession::digest,
+    succession::{DataIdentity, digest},
 };
 use chronik_servers::{ClusterMatch, Identity};
 use last_report::LastReport;
 
-use super::bootstrap::{cached_body, invalid_field, parse_field, to_api_bootstrap};
+use super::{
+    bootstrap::{cached_body, invalid_field, parse_field, to_api_bootstrap},
+    peers,
+};
 use crate::{
     api::bootstrap as schema,
     http::{
@@ -113,44 +117,93 @@ pub(crate) async fn handle_report(
     body: Body,
 ) -> Result<(schema::BootstrapResponse, Option<String>), Problem> {
     // Unlike the `GET` routes, this one has always ignored unknown query keys.
-    let is_launcher = parse_bool("launcher", query_value(&uri, "launcher").as_deref())?;
-    let configured_cluster = query_value(&uri, "configured_cluster")
-        .map(|id| parse_field("configured_cluster", &id))
-        .transpose()?;
+    let origin = ReportOrigin {
+        is_launcher: parse_bool("launcher", query_value(&uri, "launcher").as_deref())?,
+        configured_cluster: parse_query_value(&uri, "configured_cluster")?,
+        identity: parse_query_value(&uri, "data_cluster")?
+            .zip(parse_query_value(&uri, "data_ordinal")?)
+            .map(|(cluster_id, ordinal)| DataIdentity {
+                cluster_id,
+                ordinal,
+            }),
+    };
+    let request = read_json(&headers, body, SERVER_BODY_HINT).await?;
+    let (decision, server_id) = record_report(api, request, origin).await?;
 
-    let mut request: schema::ServerRequest = read_json(&headers, body, SERVER_BODY_HINT).await?;
+    let bootstrap = Status {
+        decision,
+        ..Status::clone(&api.handle.snapshot().founding)
+    };
+    let response = to_api_bootstrap(&bootstrap, &api.handle.snapshot());
+    Ok((response, (!origin.is_launcher).then_some(server_id)))
+}
+
+/// What a request says about a report, besides the report itself.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct ReportOrigin {
+    pub(super) is_launcher: bool,
+    pub(super) configured_cluster: Option<ClusterId>,
+    pub(super) identity: Option<DataIdentity>,
+}
+
+/// Checks and records the local server's report. Returns the decision for that server, and its id.
+pub(super) async fn record_report(
+    api: &Api,
+    mut request: schema::ServerRequest,
+    origin: ReportOrigin,
+) -> Result<(Decision, String), Problem> {
     let is_unnamed = request.server_id == schema::ServerRequest::unnamed();
     if is_unnamed {
         complete_unnamed_report(api, &mut request)?;
     }
-    if is_unnamed && request.has_state {
-        api.handle.peers.check_creation().await?;
-    }
+
     let named_cluster = request
         .cluster_id
         .as_deref()
         .map(|id| parse_field("cluster_id", id))
         .transpose()?;
-    let server_id = parse_server_id(&request.server_id)?;
     // `group` is the server's own identifier for its cluster. It counts only if it proves which cluster that is.
     let cluster_of_group = request
         .group
         .and_then(|group| resolve_cluster_id(api, group));
+    // An identity names a cluster with seats, so unlike `cluster_id`, it never makes the agent adopt an unknown one.
+    let known_cluster = api
+        .handle
+        .snapshot()
+        .founding
+        .cluster
+        .as_ref()
+        .map(|cluster| cluster.id);
+    let cluster_of_identity = known_cluster.filter(|known| {
+        request.has_state
+            && origin
+                .identity
+                .is_some_and(|identity| identity.cluster_id == *known)
+    });
     let report = ServerReport {
-        server_id,
+        server_id: parse_server_id(&request.server_id)?,
         has_state: request.has_state,
-        cluster_id: named_cluster.or(cluster_of_group),
+        cluster_id: named_cluster.or(cluster_of_group).or(cluster_of_identity),
         once: request.once,
         starts: request.starts.map(check_start_counter).transpose()?,
         unwritten: request.unwritten,
     };
-
     let lacks_cluster = report.has_state && report.cluster_id.is_none();
+
+    let may_use_seat = api.shared.driver.is_none() && (is_unnamed || origin.is_launcher);
+    if may_use_seat {
+        let seat_report = SeatReport {
+            report: report.clone(),
+            identity: origin.identity,
+            is_start: request.begun,
+        };
+        peers::check_report(api, seat_report).await?;
+    }
 
     // This comes first, so that no concurrent request sees the new report in the agent's state and the old one here.
     api.shared
         .last_report
-        .set(&report, is_launcher, configured_cluster);
+        .set(&report, origin.is_launcher, origin.configured_cluster);
     // `begun` announces that the server is about to start, which the agent records before it responds.
     let decision = if request.begun {
         api.handle.begin(report).await?
@@ -171,17 +224,10 @@ pub(crate) async fn handle_report(
         ));
     }
 
-    let bootstrap = Status {
-        decision,
-        ..Status::clone(&api.handle.snapshot().founding)
-    };
-    let response = to_api_bootstrap(&bootstrap, &api.handle.snapshot());
-    let reporting_server = if is_launcher {
-        None
-    } else {
-        Some(request.server_id)
-    };
-    Ok((response, reporting_server))
+    if may_use_seat {
+        peers::await_full_seat(api).await;
+    }
+    Ok((decision, request.server_id))
 }
 
 /// Makes a report without a server id stand for the server on this host, in the cluster that this agent knows.
@@ -195,7 +241,7 @@ fn complete_unnamed_report(api: &Api, request: &mut schema::ServerRequest) -> Re
     let snapshot = api.handle.snapshot();
     let name = snapshot.myself().map_or("", |me| me.name.as_str());
     request.once = true;
-    // A later agent on this host derives the same id, and so inherits the seat and the ordinal together with the data.
+    // A later agent on this host derives the same id. That stands in for the identity of a server that presents none.
     request.server_id = match &snapshot.founding.server {
         Some(last) => last.report.server_id.to_string(),
         None => digest(&format!("{name} {}", snapshot.about.advertised)),
@@ -216,6 +262,14 @@ fn query_value(uri: &Uri, name: &str) -> Option<String> {
     let mut pairs = form_urlencoded::parse(uri.query().unwrap_or("").as_bytes());
     let (_, value) = pairs.find(|(key, _)| key == name)?;
     Some(value.into_owned())
+}
+
+fn parse_query_value<T>(uri: &Uri, name: &str) -> Result<Option<T>, Problem>
+where
+    T: FromStr<Err: Display>,
+{
+    let value = query_value(uri, name);
+    value.map(|value| parse_field(name, &value)).transpose()
 }
 
 /// Passes the local server's id and data status to the bootstrap state machine, and returns the decision for that

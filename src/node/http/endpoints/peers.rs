@@ -1,4 +1,4 @@
-//! Handles `GET /v1/peers`, which gives a server its seat and its peers, and an operator's changes to the seats.
+//! Handles `/v1/peers`, which gives a server its seat and its peers, and an operator's changes to the seats.
 
 use std::{net::IpAddr, num::NonZeroU16, time::Duration};
 
@@ -8,15 +8,18 @@ use axum::{
     http::{HeaderMap, StatusCode, Uri},
     response::{IntoResponse as _, Response},
 };
-use chronik_core::succession::{Asker, CREATOR_ORDER_TIMEOUT, NoPeers, PeerStatus, Peers};
+use chronik_core::{
+    machine::SeatReport,
+    succession::{Asker, CREATOR_ORDER_TIMEOUT, DataIdentity, NoPeers, PeerStatus, Peers},
+};
 use tokio::time::{sleep, timeout};
 
 use super::{
     bootstrap::{data_loss_consent, to_api_bootstrap},
-    local_server::parse_bool,
+    local_server::{ReportOrigin, parse_bool, record_report},
 };
 use crate::{
-    api::peers as schema,
+    api::{bootstrap::ServerRequest, peers as schema},
     handle::HandleError,
     http::{
         request::{body::read_json, query::Query},
@@ -28,9 +31,11 @@ use crate::{
     },
 };
 
+const PEERS_BODY_HINT: &str =
+    r#"send {"has_state":false} or {"has_state":true,"cluster_id":"…","ordinal":1}"#;
 const CREATOR_BODY_HINT: &str = r#"send {"i_will_lose_data":false}"#;
 
-/// Time for which a request waits for the choice of the creator. That takes two round trips, and a write for each.
+/// Time for which a request waits for a ballot. That takes two round trips, and a write for each.
 const BALLOT_WAIT: Duration = Duration::from_secs(3);
 const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -55,9 +60,53 @@ pub(crate) async fn get(State(api): State<Api>, uri: Uri) -> Result<Response, Pr
 
     let peers = to_api(ask(&api, asker).await?);
     Ok(match port {
-        Some(port) => plain_list(&peers, port).into_response(),
+        Some(port) => format!("{}\n", peers.with_port(port)).into_response(),
         None => ok_response(json(&peers)),
     })
+}
+
+/// Takes the server's report of its data, and answers like [`get`].
+pub(crate) async fn post(
+    State(api): State<Api>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, Problem> {
+    let request: schema::PeersRequest = read_json(&headers, body, PEERS_BODY_HINT).await?;
+    if api.shared.driver.is_some() {
+        return Err(explain(&api, &NoPeers::ListedByServer));
+    }
+
+    let identity = match (request.cluster_id, request.ordinal) {
+        (None, None) => None,
+        (Some(cluster_id), Some(ordinal @ 1..)) => Some(DataIdentity {
+            cluster_id,
+            ordinal,
+        }),
+        (_, _) => {
+            return Err(Problem::bad_request(
+                "`cluster_id` and `ordinal` must both come from an earlier answer: send both or neither",
+            ));
+        }
+    };
+    let report = ServerRequest {
+        server_id: ServerRequest::unnamed(),
+        has_state: request.has_state,
+        cluster_id: None,
+        group: None,
+        once: true,
+        begun: false,
+        starts: None,
+        unwritten: request.unwritten && !request.has_state,
+    };
+    let origin = ReportOrigin {
+        identity,
+        ..ReportOrigin::default()
+    };
+    record_report(&api, report, origin).await?;
+
+    Ok(ok_response(json(&to_api(
+        ask(&api, Asker::Launcher).await?,
+    ))))
 }
 
 /// Makes this host the creator, and returns its peers once the voters have agreed.
@@ -106,12 +155,35 @@ pub(crate) async fn renew_voters(
     })))
 }
 
+/// Fails if the reported data may not start on this host, or if the server may not create its cluster.
+pub(super) async fn check_report(api: &Api, report: SeatReport) -> Result<(), Problem> {
+    after_ballot(api, || api.handle.peers.check_report(report.clone())).await
+}
+
+/// Waits briefly until most voters have stored that this host's seat is full. Without them, the server starts anyway.
+pub(super) async fn await_full_seat(api: &Api) {
+    let agreed = async {
+        while api.handle.peers.is_report_pending().await {
+            sleep(RECHECK_INTERVAL).await;
+        }
+    };
+    timeout(BALLOT_WAIT, agreed).await.ok();
+}
+
 async fn ask(api: &Api, asker: Asker) -> Result<Peers, Problem> {
+    after_ballot(api, || api.handle.peers.ask(asker)).await
+}
+
+/// Repeats `request` for a short time while its answer depends on a ballot.
+async fn after_ballot<T, F>(api: &Api, request: impl Fn() -> F) -> Result<T, Problem>
+where
+    F: Future<Output = Result<T, HandleError<NoPeers>>>,
+{
     let mut rechecks = BALLOT_WAIT.as_millis() / RECHECK_INTERVAL.as_millis();
     loop {
-        match api.handle.peers.ask(asker).await {
-            Ok(peers) => return Ok(peers),
-            Err(HandleError::Refused(NoPeers::ChoosingCreator)) if rechecks > 0 => rechecks -= 1,
+        match request().await {
+            Ok(answer) => return Ok(answer),
+            Err(HandleError::Refused(NoPeers::Agreeing)) if rechecks > 0 => rechecks -= 1,
             Err(HandleError::Refused(reason)) => return Err(explain(api, &reason)),
             Err(error) => return Err(error.into()),
         }
@@ -122,7 +194,7 @@ async fn ask(api: &Api, asker: Asker) -> Result<Peers, Problem> {
 fn explain(api: &Api, reason: &NoPeers) -> Problem {
     let snapshot = api.handle.snapshot();
 
-    if *reason == NoPeers::ListedByServer {
+    if reason.is_final() {
         return Problem::conflict(reason);
     }
     if *reason == NoPeers::NoCluster && snapshot.founding.decision.group().is_none() {
@@ -143,12 +215,6 @@ fn parse_port(text: &str) -> Result<NonZeroU16, Problem> {
     })
 }
 
-fn plain_list(peers: &schema::Peers, port: NonZeroU16) -> String {
-    let addrs = peers.peers.iter();
-    let addrs = Vec::from_iter(addrs.map(|peer| format!("{}:{port}", peer.host)));
-    format!("{}\n", addrs.join(","))
-}
-
 fn to_api(answer: Peers) -> schema::Peers {
     let peers = answer.peers.into_iter().map(|peer| schema::Peer {
         seat: peer.seat,
@@ -163,6 +229,7 @@ fn to_api(answer: Peers) -> schema::Peers {
             PeerStatus::Down => schema::PeerStatus::Down,
             PeerStatus::Gone => schema::PeerStatus::Gone,
         },
+        has_data: peer.has_data,
     });
 
     schema::Peers {

@@ -77,8 +77,8 @@ fn quorum(snapshot: &Snapshot) -> api::Quorum {
         missing: missing.collect(),
         stale: quorum.stale,
         reasons: quorum.reasons.clone(),
-        voter_source: snapshot.voter_list.source,
-        voter_list_restarted: snapshot.voter_list.is_restarted,
+        voter_source: snapshot.roster.source,
+        voter_list_restarted: snapshot.roster.is_restarted,
         voter_list: voter_list(snapshot),
         failure_domains: failure_domains::of(snapshot),
     }

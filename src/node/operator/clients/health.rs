@@ -60,7 +60,7 @@ pub(crate) fn health_evidence(handle: &Handle, snapshot: &Snapshot) -> HealthEvi
     HealthEvidence {
         id: snapshot.about.id,
         is_surplus: HealthEvidence::is_surplus(known.decision, reason_codes),
-        is_voter: known.has_vote(handle.voter_list().source),
+        is_voter: known.has_vote(handle.roster().source),
         report: None,
         voters: repair::endpoint::build_voters_response(handle, snapshot).ok(),
         status: handle.status(&handle.snapshot()),

@@ -26,7 +26,7 @@ const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Returns the cluster, if the agents keep its voter list themselves.
 pub(super) fn cluster<'a>(handle: &Handle, snapshot: &'a Snapshot) -> Option<&'a Cluster> {
-    if handle.voter_list().source != VoterSource::Agents {
+    if handle.roster().source != VoterSource::Agents {
         return None;
     }
     snapshot.founding.cluster.as_ref()
@@ -80,12 +80,15 @@ pub(super) async fn change(
 ) -> Result<VoterChangeResponse, Problem> {
     let node = former_id::resolve_text(&snapshot.membership, &request.node);
     let contact = handle.operator.status.get();
+    let mut last_copies = snapshot.roster.last_copies.clone();
+    last_copies.retain(|_voter| !request.i_will_lose_data);
     let change = SeatChange {
+        last_copies: &last_copies,
         me: snapshot.about.id,
         membership: &snapshot.membership,
         cluster,
         quorum: &snapshot.quorum,
-        size: handle.voter_list().target_size,
+        size: handle.roster().target_size,
         unreachable: &contact.unreachable,
     };
     let plan = match operation {

@@ -90,7 +90,7 @@ impl Sources<'_> {
             membership: &snapshot.membership,
             bootstrap: &snapshot.founding,
             quorum: &snapshot.quorum,
-            voter_list: &inputs.voter_list,
+            roster: &inputs.roster,
             encryption: &snapshot.encryption,
             verdict: repair.verdict.current.as_ref().map(|(verdict, _)| verdict),
             leadership: status::Leadership {
@@ -299,7 +299,7 @@ impl Sources<'_> {
             failures_tolerated: status.failures_tolerated,
             writable: status.is_writable,
             view: StatusView {
-                voter_source: Some(state.status.get().voter_list.source),
+                voter_source: Some(state.status.get().roster.source),
                 agents_only: status.has_only_agents,
                 partial: status.partial_reason.is_some(),
                 partial_reason: status.partial_reason.map(str::to_owned),

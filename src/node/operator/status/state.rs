@@ -2,10 +2,7 @@
 
 use std::sync::Arc;
 
-use chronik_core::{
-    node::NodeId,
-    succession::{RenewalRefused, VoterListReport},
-};
+use chronik_core::{node::NodeId, roster::Roster, succession::RenewalRefused};
 use chronik_rules::status::Problem;
 
 use crate::{
@@ -35,9 +32,9 @@ impl StatusInputs {
         }
     }
 
-    pub(crate) fn set_voter_list(&self, report: &VoterListReport) {
-        if self.get().voter_list != *report {
-            self.state.update(|state| state.voter_list = report.clone());
+    pub(crate) fn set_roster(&self, report: &Roster) {
+        if self.get().roster != *report {
+            self.state.update(|state| state.roster = report.clone());
         }
     }
 
@@ -59,7 +56,7 @@ pub(crate) struct StatusState {
     pub(crate) index: u64,
     pub(crate) is_repair_off: bool,
     /// Published just before each snapshot.
-    pub(crate) voter_list: VoterListReport,
+    pub(crate) roster: Roster,
     /// Why `voters renew` would be refused.
     pub(crate) renewal_refusal: Option<RenewalRefused>,
     /// True if no provider lists this agent's address, and no peer on another host has reached it there.

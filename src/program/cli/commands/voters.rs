@@ -105,7 +105,7 @@ struct VoterChangeArgs {
     /// How long to wait for the change to complete
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, default_value = "2m")]
     timeout: Duration,
-    /// Make the change even if it may lose the only current copy of a stream, queue or partition
+    /// Make the change even if it may lose the only current copy of some data
     #[arg(long)]
     i_will_lose_data: bool,
 }

@@ -7,7 +7,7 @@ use super::{
     defaults::{confirm_termination, list_only_running_hosts, restart_with_expect},
     group::Group,
     seats::{
-        Data, ask, creates, default_group, look, order_creation, reinstall_agents, report,
+        Data, appoint, ask, creates, default_group, look, order_creation, reinstall_agents, report,
         report_data_of, terminate_and_replace, with_data,
     },
 };
@@ -21,7 +21,7 @@ fn stopped_host_loses_its_seat_unless_it_has_the_last_copy() {
     for has_other_copy in [false, true] {
         let [keeper, other, _] = FOUNDERS;
         let mut group = default_group(0);
-        assert!(creates(&mut group, keeper));
+        appoint(&mut group, keeper);
         report(&mut group, keeper, Data::Present);
         if has_other_copy {
             assert!(!creates(&mut group, other));
@@ -40,7 +40,7 @@ fn stopped_host_loses_its_seat_unless_it_has_the_last_copy() {
 #[test]
 fn seat_of_the_last_copy_moves_after_its_termination() {
     let mut group = default_group(0);
-    assert!(creates(&mut group, FOUNDERS[0]));
+    appoint(&mut group, FOUNDERS[0]);
     report(&mut group, FOUNDERS[0], Data::Present);
 
     let successor = terminate_and_replace(&mut group, FOUNDERS[0]);
@@ -49,15 +49,19 @@ fn seat_of_the_last_copy_moves_after_its_termination() {
 }
 
 #[test]
-fn data_on_a_host_without_a_seat_refuses_another_creator() {
+fn data_on_a_host_without_a_seat_takes_one_and_refuses_a_creator() {
     let mut group = default_group(0);
     let waiting = group.launch(1)[0];
     let answer = look(&mut group, FOUNDERS[0]).unwrap();
     report_data_of(&mut group, waiting, &answer);
 
-    let refusal = order_creation(&mut group, FOUNDERS[0]);
-
-    assert!(matches!(refusal, Err(CreatorRefused::HasData(_))));
+    assert!(order_creation(&mut group, FOUNDERS[0]).is_err());
+    group.assert_reaches_full_quorum();
+    assert!(look(&mut group, waiting).is_ok());
+    assert!(matches!(
+        order_creation(&mut group, waiting),
+        Err(CreatorRefused::HasData(_))
+    ));
 }
 
 #[test]
@@ -157,7 +161,7 @@ fn late_founder_still_bootstraps_after_the_heirs_have_renewed_the_list() {
     }
     group.assert_reaches_full_quorum();
 
-    assert!(group.cluster.world.machine(late).voter_list().is_restarted);
+    assert!(group.cluster.world.machine(late).roster().is_restarted);
     assert_eq!(group.cluster.world.decision_name(late), "bootstrap");
 }
 

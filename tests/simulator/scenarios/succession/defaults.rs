@@ -34,7 +34,7 @@ fn votes_follow_terminated_hosts_with_or_without_a_key() {
             group.assert_reaches_full_quorum();
             let world = &group.cluster.world;
             assert_eq!(world.decision_name(new), "join");
-            assert_eq!(world.machine(new).voter_list().source, VoterSource::Agents);
+            assert_eq!(world.machine(new).roster().source, VoterSource::Agents);
         }
     }
 }
@@ -48,7 +48,7 @@ fn terminated_voter_is_named_and_stays_until_it_has_a_successor() {
     confirm_termination(&mut group, MISSING);
     group.run_for(30 * SECOND);
 
-    let report = group.cluster.world.machine(SURVIVOR).voter_list();
+    let report = group.cluster.world.machine(SURVIVOR).roster();
     assert_eq!(report.gone, [(missing, Departure::Terminated)].into());
     assert!(is_voter(&group, MISSING));
 }
@@ -172,7 +172,7 @@ fn voter_with_replace_failed_never_does_not_consent() {
     group.run_for(60 * SECOND);
 
     assert!(is_voter(&group, MISSING));
-    let report = group.cluster.world.machine(FOUNDERS[1]).voter_list();
+    let report = group.cluster.world.machine(FOUNDERS[1]).roster();
     assert_eq!(report.refused_by.len(), 1);
 }
 

@@ -381,7 +381,7 @@ fn every_host_names_the_stopped_instance_that_blocks_a_new_list() {
     group.terminate(&FOUNDERS[..2]);
     group.assert_stays_without_quorum();
     for host in &group.cluster.hosts {
-        let report = group.cluster.world.machine(*host).voter_list();
+        let report = group.cluster.world.machine(*host).roster();
         assert_eq!(report.obstacle, Some(Obstacle::SilentHost(instance(warm))));
         assert!(!report.is_restarted);
     }
@@ -389,7 +389,7 @@ fn every_host_names_the_stopped_instance_that_blocks_a_new_list() {
     group.terminate(&[warm]);
     group.assert_reaches_full_quorum();
     for host in &group.cluster.hosts {
-        let report = group.cluster.world.machine(*host).voter_list();
+        let report = group.cluster.world.machine(*host).roster();
         assert_eq!(report.obstacle, None);
         assert!(report.is_restarted);
         assert!(report.restarted_at.is_some());
@@ -484,7 +484,7 @@ fn second_list_is_a_conflict_until_the_providers_list_its_voters() {
     group.set_maintenance(true);
     group.cluster.world.heal();
     group.run_for(60 * SECOND);
-    let report = group.cluster.world.machine(successors[0]).voter_list();
+    let report = group.cluster.world.machine(successors[0]).roster();
     assert_eq!(report.rivals.len(), cut_off.len());
 
     group.set_maintenance(false);

@@ -4,9 +4,8 @@ use std::{collections::BTreeSet, time::Duration};
 
 use chronik_core::{
     bootstrap::{DataLoss, ServerReport},
-    succession::{
-        Asker, CreatorRefused, MissingCreator, NoPeers, Participation, PeerStatus, Peers,
-    },
+    machine::SeatReport,
+    succession::{Asker, CreatorRefused, DataProblem, NoPeers, Participation, PeerStatus, Peers},
 };
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
@@ -91,25 +90,73 @@ fn fourth_host_has_no_seat() {
 }
 
 #[test]
-fn one_of_three_hosts_that_ask_together_creates_the_cluster() {
+fn lowest_of_three_seats_that_ask_together_creates_the_cluster() {
     for seed in 0..seed_count::scaled(64) {
         let mut group = default_group(seed);
-        group.cluster.world.network.loss = 0.05;
-        for host in FOUNDERS {
-            assert_eq!(ask(&mut group, host), Err(NoPeers::ChoosingCreator));
-        }
 
-        let creators = FOUNDERS.map(|host| creates(&mut group, host));
+        let creators = creators_among(&mut group, &FOUNDERS);
 
-        assert_eq!(creators.iter().filter(|it| **it).count(), 1, "seed {seed}");
+        assert_eq!(creators.len(), 1, "seed {seed}");
+        assert_eq!(
+            look(&mut group, creators[0]).unwrap().seat,
+            1,
+            "seed {seed}"
+        );
     }
+}
+
+#[test]
+fn nobody_creates_while_a_seat_has_not_spoken() {
+    let [first, second, silent] = FOUNDERS;
+    let mut group = default_group(0);
+    let name = group.cluster.world.machine(silent).membership().members
+        [&group.cluster.world.id(silent)]
+        .name
+        .to_string();
+
+    for _ in 0..30 {
+        assert!(ask(&mut group, first).is_err() && ask(&mut group, second).is_err());
+        group.run_for(SECOND);
+    }
+    assert_eq!(
+        data_problem(&group, silent),
+        Some(DataProblem::SilentSeats(vec![name]))
+    );
+
+    // The requests may have been a person's, who has given up.
+    group.run_for(10 * SECOND);
+    assert_eq!(data_problem(&group, silent), None);
+    assert!(creates(&mut group, silent));
+}
+
+#[test]
+fn creator_that_is_terminated_before_its_report_is_succeeded() {
+    let [creator, first, second] = FOUNDERS;
+    let mut group = default_group(0);
+    appoint(&mut group, creator);
+    assert!(!creates(&mut group, first) && !creates(&mut group, second));
+
+    group.terminate(&[creator]);
+    confirm_termination(&mut group, creator);
+    group.run_for(10 * SECOND);
+
+    assert_eq!(creators_among(&mut group, &[first, second]).len(), 1);
+}
+
+#[test]
+fn decision_that_one_host_has_given_out_blocks_no_creation() {
+    let mut group = default_group(0);
+    let world = &mut group.cluster.world;
+    world.drive_machine(FOUNDERS[0], |machine, now| machine.server_asks(None, now));
+
+    assert_eq!(creators_among(&mut group, &FOUNDERS).len(), 1);
 }
 
 #[test]
 fn creator_that_has_reported_never_creates_again() {
     let mut group = default_group(0);
     let creator = FOUNDERS[1];
-    assert!(creates(&mut group, creator));
+    appoint(&mut group, creator);
     assert!(creates(&mut group, creator), "it has not reported yet");
 
     report(&mut group, creator, Data::Present);
@@ -117,8 +164,10 @@ fn creator_that_has_reported_never_creates_again() {
     group.power_on(creator);
     report(&mut group, creator, Data::Absent);
 
-    for host in FOUNDERS {
+    assert_eq!(ask(&mut group, creator), Err(NoPeers::NoData));
+    for host in [FOUNDERS[0], FOUNDERS[2]] {
         assert!(!creates(&mut group, host), "host {host}");
+        assert_eq!(data_problem(&group, host), Some(DataProblem::AllLost));
     }
 }
 
@@ -138,62 +187,19 @@ fn successor_creates_the_cluster_if_no_founder_had_a_server() {
     let mut group = default_group(0);
     let successors = FOUNDERS.map(|host| terminate_and_replace(&mut group, host));
 
-    let creators = successors.map(|host| creates(&mut group, host));
-
-    assert_eq!(creators, [true, false, false]);
+    assert_eq!(creators_among(&mut group, &successors).len(), 1);
 }
 
 #[test]
-fn creator_is_succeeded_once_it_is_terminated_and_the_others_are_empty() {
+fn one_command_names_a_creator_after_all_data_is_lost() {
     let [creator, first, second] = FOUNDERS;
     let mut group = default_group(0);
-    assert!(creates(&mut group, creator));
-    assert!(!creates(&mut group, first));
-    assert!(!creates(&mut group, second));
-
-    group.terminate(&[creator]);
-    confirm_termination(&mut group, creator);
-    group.run_for(10 * SECOND);
-    report(&mut group, first, Data::Absent);
-    let answer = ask(&mut group, first);
-    assert!(matches!(answer, Err(NoPeers::AwaitingCreator(_))));
-
-    report(&mut group, second, Data::Absent);
-    assert!(creates(&mut group, first));
-    assert!(!creates(&mut group, second));
-}
-
-/// Only gossip could tell the successor that the silent server may have joined, and it has not done so yet.
-#[test]
-fn voter_whose_server_was_answered_prevents_a_takeover() {
-    let [creator, answered, _] = FOUNDERS;
-    let mut group = default_group(0);
-    assert!(creates(&mut group, creator));
-    let others = [FOUNDERS[0], FOUNDERS[2]];
-    group.cluster.world.cut(&[answered], &others);
-    assert!(!ask(&mut group, answered).unwrap().create);
-
-    group.terminate(&[creator]);
-    group.cluster.world.heal();
-    confirm_termination(&mut group, creator);
-    let successor = group.launch(1)[0];
-    group.assert_reaches_full_quorum();
-
-    assert!(!creates(&mut group, successor));
-}
-
-#[test]
-fn one_command_names_a_creator_where_the_agents_cannot_tell() {
-    let [creator, first, second] = FOUNDERS;
-    let mut group = default_group(0);
-    assert!(creates(&mut group, creator));
+    appoint(&mut group, creator);
+    report(&mut group, creator, Data::Present);
     assert!(!creates(&mut group, first));
     let successor = terminate_and_replace(&mut group, creator);
     assert!(!creates(&mut group, successor));
-    assert!(matches!(
-        missing_creator(&group, second),
-        Some(MissingCreator::Lost(_))
-    ));
+    assert_eq!(data_problem(&group, second), Some(DataProblem::AllLost));
 
     // Two operators act at the same moment, and a third after them.
     assert_eq!(order_creation(&mut group, first), Ok(()));
@@ -203,7 +209,10 @@ fn one_command_names_a_creator_where_the_agents_cannot_tell() {
 
     assert!(matches!(refusal, Err(CreatorRefused::HasCreator(_))));
     assert_ne!(creates(&mut group, first), creates(&mut group, successor));
-    assert_eq!(missing_creator(&group, second), None);
+    assert!(matches!(
+        data_problem(&group, second),
+        Some(DataProblem::CreatorWaits(_))
+    ));
 }
 
 #[test]
@@ -229,12 +238,12 @@ fn nobody_creates_beside_servers_that_started_from_the_decision() {
     for host in successors {
         assert!(!creates(&mut group, host), "host {host}");
         group.run_for(SECOND);
-        let cause = missing_creator(&group, host);
-        assert_eq!(cause, Some(MissingCreator::NeverChosen));
+        let cause = data_problem(&group, host);
+        assert_eq!(cause, Some(DataProblem::NoCreator { is_awaited: false }));
     }
 }
 
-#[derive(PartialEq)]
+#[derive(Clone, Copy, PartialEq)]
 pub(super) enum Data {
     Present,
     Absent,
@@ -245,25 +254,32 @@ pub(super) enum Data {
 fn deposed_creator_may_not_go_on() {
     let mut group = default_group(0);
     let [deposed, successor, third] = FOUNDERS;
-    assert!(creates(&mut group, deposed));
-    assert_eq!(check_creation(&group, deposed), Ok(()));
+    appoint(&mut group, deposed);
 
     group.cluster.world.cut(&[deposed], &[successor, third]);
+    assert_eq!(
+        try_report(&mut group, deposed, Data::Present),
+        Err(NoPeers::Agreeing)
+    );
     group.run_for(40 * SECOND);
     order_creation(&mut group, successor).unwrap();
     group.run_for(3 * SECOND);
     assert!(creates(&mut group, successor));
-    assert_eq!(check_creation(&group, successor), Ok(()));
     report(&mut group, successor, Data::Present);
 
-    let refusal = Err(NoPeers::NoLongerCreator);
-    assert_eq!(check_creation(&group, deposed), refusal);
+    assert_eq!(
+        try_report(&mut group, deposed, Data::Present),
+        Err(NoPeers::NoQuorum)
+    );
     group.cluster.world.heal();
     group.run_for(40 * SECOND);
-    assert_eq!(check_creation(&group, deposed), refusal);
+    assert_eq!(
+        try_report(&mut group, deposed, Data::Present),
+        Err(NoPeers::NoLongerCreator)
+    );
 
     assert!(!creates(&mut group, deposed));
-    assert_eq!(check_creation(&group, deposed), Ok(()));
+    assert_eq!(try_report(&mut group, deposed, Data::Present), Ok(()));
 }
 
 /// A server that waits to join may write files, and report those as data.
@@ -271,12 +287,21 @@ fn deposed_creator_may_not_go_on() {
 fn report_of_a_joining_server_does_not_depose_the_creator() {
     let [creator, joiner, _] = FOUNDERS;
     let mut group = default_group(0);
-    assert!(creates(&mut group, creator));
+    appoint(&mut group, creator);
     assert!(!creates(&mut group, joiner));
 
     report(&mut group, joiner, Data::Present);
 
-    assert_eq!(check_creation(&group, creator), Ok(()));
+    report(&mut group, creator, Data::Present);
+    assert!(
+        look(&mut group, creator)
+            .unwrap()
+            .peers
+            .iter()
+            .filter(|peer| peer.has_data)
+            .count()
+            == 2
+    );
 }
 
 /// The server reports late, and a spare waits. An earlier move of the seat would give that server a new ordinal.
@@ -296,17 +321,24 @@ fn server_that_outlives_its_agent_keeps_its_seat_and_ordinal() {
     assert_eq!(look(&mut group, FOUNDERS[0]).unwrap().peers, before.peers);
 }
 
+/// The server has reported its data to the old agent, or a person asks. All hosts have restarted, so only the stored
+/// instance and address show whose host it is.
 #[test]
-fn empty_server_beside_a_new_agent_gets_the_seat_with_a_new_ordinal() {
+fn plain_request_to_a_new_agent_keeps_the_seat_full() {
     let mut group = group_with_running_servers();
     let host = FOUNDERS[2];
+    group.launch(1);
     let before = look(&mut group, host).unwrap();
 
-    reinstall_agents(&mut group, &[host]);
-    assert!(!creates(&mut group, host));
+    let hosts = group.cluster.hosts.clone();
+    group.power_off(&hosts);
+    group.cluster.world.wipe(host);
+    for host in hosts {
+        group.power_on(host);
+    }
 
-    let after = look(&mut group, host).unwrap();
-    assert_eq!((after.seat, after.ordinal), (before.seat, 4));
+    assert!(!creates(&mut group, host));
+    assert_eq!(look(&mut group, host), Ok(before));
 }
 
 #[test]
@@ -361,6 +393,7 @@ fn group_with_running_servers() -> Group {
 
 /// Lets the first founder create the cluster, and all of them report data.
 pub(super) fn with_data(mut group: Group) -> Group {
+    appoint(&mut group, FOUNDERS[0]);
     for host in FOUNDERS {
         assert_eq!(creates(&mut group, host), host == FOUNDERS[0]);
         report(&mut group, host, Data::Present);
@@ -421,20 +454,76 @@ pub(super) fn creates(group: &mut Group, host: HostIndex) -> bool {
     panic!("host {host} gets {:?}", ask(group, host));
 }
 
-pub(super) fn report(group: &mut Group, host: HostIndex, data: Data) {
-    let report = ServerReport {
-        has_state: data == Data::Present,
-        once: true,
-        ..ServerReport::blank(format!("server-{host}").try_into().unwrap())
-    };
+/// Makes `creator` the creator, as the last host to speak and the only one that goes on asking.
+#[track_caller]
+pub(super) fn appoint(group: &mut Group, creator: HostIndex) {
+    for host in FOUNDERS.into_iter().filter(|host| *host != creator) {
+        assert!(ask(group, host).is_err());
+    }
+    group.run_for(6 * SECOND);
 
-    let world = &mut group.cluster.world;
-    world.drive_machine(host, |machine, now| machine.server_attests(report, now));
+    assert!(creates(group, creator));
+}
+
+/// Lets `hosts` ask together for half a minute, and returns those that are told to create the cluster.
+fn creators_among(group: &mut Group, hosts: &[HostIndex]) -> Vec<HostIndex> {
+    let mut creators = BTreeSet::new();
+    for _ in 0..30 {
+        for host in hosts {
+            if ask(group, *host).is_ok_and(|peers| peers.create) {
+                creators.insert(*host);
+            }
+        }
+        group.run_for(SECOND);
+    }
+    creators.into_iter().collect()
+}
+
+#[track_caller]
+pub(super) fn report(group: &mut Group, host: HostIndex, data: Data) {
+    if try_report(group, host, data).is_err() {
+        group.run_for(3 * SECOND);
+        try_report(group, host, data).unwrap();
+    }
     group.run_for(2 * SECOND);
 }
 
-fn check_creation(group: &Group, host: HostIndex) -> Result<(), NoPeers> {
-    group.cluster.world.machine(host).check_creation()
+pub(super) fn try_report(group: &mut Group, host: HostIndex, data: Data) -> Result<(), NoPeers> {
+    let report = SeatReport {
+        report: server_report(group, host, data),
+        identity: None,
+        is_start: false,
+    };
+    send(group, host, report)
+}
+
+/// Returns the report that the API makes of a request without a server id.
+pub(super) fn server_report(group: &Group, host: HostIndex, data: Data) -> ServerReport {
+    let has_state = data == Data::Present;
+    ServerReport {
+        has_state,
+        once: true,
+        cluster_id: group.cluster_id_on(host).filter(|_id| has_state),
+        ..ServerReport::blank(format!("server-{host}").try_into().unwrap())
+    }
+}
+
+pub(super) fn send(group: &mut Group, host: HostIndex, report: SeatReport) -> Result<(), NoPeers> {
+    group.cluster.world.drive_machine(host, |machine, now| {
+        machine.check_report(report.clone(), now)?;
+        machine.server_attests(report.report, now);
+        Ok(())
+    })
+}
+
+pub(super) fn data_problem(group: &Group, host: HostIndex) -> Option<DataProblem> {
+    group
+        .cluster
+        .world
+        .machine(host)
+        .roster()
+        .data_problem
+        .clone()
 }
 
 pub(super) fn order_creation(group: &mut Group, host: HostIndex) -> Result<(), CreatorRefused> {
@@ -442,11 +531,6 @@ pub(super) fn order_creation(group: &mut Group, host: HostIndex) -> Result<(), C
     world.drive_machine(host, |machine, now| {
         machine.order_creation(DataLoss::Refused, now)
     })
-}
-
-fn missing_creator(group: &Group, host: HostIndex) -> Option<MissingCreator> {
-    let report = group.cluster.world.machine(host).voter_list();
-    report.missing_creator.clone()
 }
 
 #[track_caller]

@@ -57,7 +57,7 @@ impl Deployment {
             membership,
             bootstrap: machine.bootstrap_status(),
             quorum: machine.quorum(),
-            voter_list: machine.voter_list(),
+            roster: machine.roster(),
             encryption: &machine.secrecy(),
             verdict: verdict
                 .as_ref()

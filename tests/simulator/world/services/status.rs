@@ -112,7 +112,7 @@ impl ServiceFleet {
             membership: &distort(machine.membership(), mutant),
             bootstrap: machine.bootstrap_status(),
             quorum: machine.quorum(),
-            voter_list: machine.voter_list(),
+            roster: machine.roster(),
             encryption: &machine.secrecy(),
             verdict: None,
             leadership: Leadership {
@@ -154,11 +154,12 @@ impl ServiceFleet {
             let cluster = machine.bootstrap_status().cluster.clone();
             let unreachable = machine.gossip().unreachable_members();
             let change = cluster.as_ref().map(|cluster| SeatChange {
+                last_copies: &machine.roster().last_copies,
                 me: machine.me().id,
                 membership: machine.membership(),
                 cluster,
                 quorum: machine.quorum(),
-                size: machine.voter_list().target_size,
+                size: machine.roster().target_size,
                 unreachable: &unreachable,
             });
 

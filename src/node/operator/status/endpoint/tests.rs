@@ -9,7 +9,7 @@ use chronik_core::{
     membership::{MemberStatus, Metadata, ReservedTag},
     mode::VoterSource,
     quorum::{Quorum, QuorumStatus},
-    succession::VoterListReport,
+    roster::Roster,
     view::View,
 };
 use chronik_rules::planner::{Finding, MemberState, MemberVerdict, NextStep, SharedState, Verdict};
@@ -182,9 +182,9 @@ fn non_voter_down_ends_once_its_server_responds() {
 #[test]
 fn host_unlisted_ends_once_the_platform_lists_the_host() {
     let (api, ..) = fixture::api();
-    api.handle.operator.status.set_voter_list(&VoterListReport {
+    api.handle.operator.status.set_roster(&Roster {
         source: VoterSource::Agents,
-        ..VoterListReport::default()
+        ..Roster::default()
     });
     let mut snapshot = cluster();
     for node in [1, 3] {

@@ -1,0 +1,94 @@
+//! Handles the local server's requests for its seat, and the reports that go with them.
+
+use std::time::Instant;
+
+use super::{Machine, voter_succession::surroundings};
+use crate::{
+    bootstrap::{DataLoss, ServerReport},
+    succession::{Asker, CreatorRefused, DataIdentity, NoPeers, Peers},
+};
+
+/// A report from a server that may start from its seat.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SeatReport {
+    /// What the server says about its data.
+    pub report: ServerReport,
+    /// The member to which the data belongs, if the server keeps that.
+    pub identity: Option<DataIdentity>,
+    /// True if a launcher is about to start the server, which counts as having data from then on.
+    pub is_start: bool,
+}
+
+impl Machine {
+    /// Answers a request for this host's seat and peers. If the cluster needs a creator, this node applies for the role.
+    /// An answer with `create` may leave only once the machine [`Self::is_durable`].
+    pub fn ask_for_peers(&mut self, asker: Asker, now: Instant) -> Result<Peers, NoPeers> {
+        let view = surroundings!(self).view_for_server(&self.voters.succession)?;
+        let answer = self.voters.succession.peers(asker, &view, now);
+        if asker == Asker::Observer {
+            return answer;
+        }
+
+        if let Ok(peers) = &answer {
+            self.bootstrap
+                .record_peers_given(peers.cluster_id, peers.create, now);
+        }
+        self.refresh_tracker.mark_outdated();
+        answer
+    }
+
+    /// Checks a report before the caller passes it to [`Self::server_attests`] or [`Self::server_begins`].
+    ///
+    /// # Errors
+    /// Fails if the data may not start on this host. The creator's first report also fails until a ballot has made its
+    /// seat full, and for good if another host has the role.
+    pub fn check_report(&mut self, seat_report: SeatReport, now: Instant) -> Result<(), NoPeers> {
+        let SeatReport {
+            report,
+            identity,
+            is_start,
+        } = seat_report;
+        let has_data = report.has_state || is_start;
+        self.voters
+            .succession
+            .present(identity.filter(|_identity| has_data), now);
+        self.refresh_tracker.mark_outdated();
+
+        if let Some(view) = surroundings!(self).view(&self.voters.succession) {
+            self.voters.succession.check_presented(&view, now)?;
+        }
+        if !has_data || !self.bootstrap.is_about_to_create() {
+            return Ok(());
+        }
+
+        let view = surroundings!(self).view_for_server(&self.voters.succession)?;
+        self.voters.succession.begin_creation(&view, now)?;
+        // No other input may come between the check and the record.
+        if is_start {
+            self.server_begins(report, now);
+        } else {
+            self.server_attests(report, now);
+        }
+        Ok(())
+    }
+
+    /// Returns true if the local server has reported data, and the voters are about to agree that its seat is full.
+    pub fn is_report_pending(&self, now: Instant) -> bool {
+        let view = surroundings!(self).view(&self.voters.succession);
+        view.is_some_and(|view| self.voters.succession.is_report_pending(&view, now))
+    }
+
+    /// Asks the voters to make this host the creator, on an operator's word that no server has data.
+    ///
+    /// # Errors
+    /// Fails without a seat or a quorum. Unless `loss` allows it, it also fails if a voter has reported data, or if
+    /// another live voter is the creator.
+    pub fn order_creation(&mut self, loss: DataLoss, now: Instant) -> Result<(), CreatorRefused> {
+        let view = surroundings!(self).view_for_server(&self.voters.succession)?;
+        let cluster_id = view.cluster.id;
+        self.voters.succession.order_creation(loss, &view, now)?;
+
+        self.bootstrap().forget_server_starts(cluster_id, now);
+        Ok(())
+    }
+}

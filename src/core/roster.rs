@@ -1,0 +1,171 @@
+//! Says who votes now.
+//!
+//! The roster is computed once in each refresh, from the initial members, the servers' reports and the succession. None
+//! of those reads it. The quorum, the decision, the status and the commands do.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::{Duration, Instant},
+};
+
+use crate::{
+    bootstrap::{Bootstrap, Cluster, Successors, Voter, VoterName},
+    membership::Membership,
+    mode::VoterSource,
+    node::{Endpoints, NodeId},
+    succession::{DataProblem, Departure, Obstacle, Succession, SuccessionView},
+};
+
+/// The voters, whose list that is, and what is known about their data and about changes to the list.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Roster {
+    /// The cluster, with its present voters.
+    pub cluster: Option<Cluster>,
+    /// Whose list the voters are.
+    pub source: VoterSource,
+    /// The present voters as the decision takes them, if they are not the initial members.
+    pub successors: Option<Successors>,
+    /// The evidence that missing voters are gone.
+    pub gone: BTreeMap<NodeId, Departure>,
+    /// The number of voters that the agents aim for. This and the following fields describe only the agents' own list.
+    pub target_size: usize,
+    /// True if the list was restarted after the loss of a majority.
+    pub is_restarted: bool,
+    /// A number that changes with each restart of the list.
+    pub generation: u64,
+    /// When this agent saw the list restart, if it did since its own start.
+    pub restarted_at: Option<Instant>,
+    /// True if most agents on the list are down, even if new agents run beside their servers.
+    pub lacks_majority: bool,
+    /// This agent's `--replace-failed`; `None` for `never`.
+    pub replace_after: Option<Duration>,
+    /// The names of the voters that refuse to replace a missing one, because of `--replace-failed never`.
+    pub refused_by: Vec<String>,
+    /// What blocks a new list.
+    pub obstacle: Option<Obstacle>,
+    /// True if a server has reported data, which rules out a new list.
+    pub has_had_server: bool,
+    /// Set if servers wait for their cluster, or if a seat lacks its data.
+    pub data_problem: Option<DataProblem>,
+    /// The names of the hosts whose servers have presented data that may not start there.
+    pub refused_data: Vec<String>,
+    /// The names of the members that count a restarted list, which this agent cannot verify.
+    pub rivals: Vec<String>,
+    /// The voters whose seats are full.
+    pub full: BTreeSet<NodeId>,
+    /// Those of them that may have the last copy, because no other live voter has one.
+    pub last_copies: BTreeSet<NodeId>,
+    /// The instances of the missing voters, which gossip may have forgotten.
+    pub missing_instances: BTreeMap<NodeId, String>,
+}
+
+impl Roster {
+    /// `view` is `None` without a cluster.
+    pub(crate) fn compute(
+        bootstrap: &Bootstrap,
+        succession: &Succession,
+        membership: &Membership,
+        view: Option<&SuccessionView<'_>>,
+        now: Instant,
+    ) -> Self {
+        let is_listed_by_server = view.is_some_and(|view| view.is_listed_by_server);
+        let mut roster = Self {
+            source: VoterSource::of(bootstrap, membership, is_listed_by_server),
+            ..Self::default()
+        };
+        let Some(view) = view else {
+            return roster;
+        };
+
+        roster.successors = successors(succession, view);
+        let cluster = match &roster.successors {
+            Some(successors) => successors.apply_to(view.cluster),
+            None => view.cluster.clone(),
+        };
+        if roster.source == VoterSource::Agents {
+            succession.describe(view, &mut roster, now);
+        }
+        roster.add_announcements(&cluster, membership);
+        roster.cluster = Some(cluster);
+        roster
+    }
+
+    /// Records the time of a restart that has happened since the `previous` roster, or keeps that of an earlier one.
+    pub(crate) fn track_restart(&mut self, previous: &Self, now: Instant) {
+        if !self.is_restarted {
+            return;
+        }
+
+        let has_just_restarted =
+            previous.source == VoterSource::Agents && previous.generation != self.generation;
+        self.restarted_at = has_just_restarted.then_some(now).or(previous.restarted_at);
+    }
+}
+
+/// Returns the list from the server of a voter that the agents have chosen. Only the agents' list makes it trustworthy.
+pub(crate) fn listed_by_successor(
+    bootstrap: &Bootstrap,
+    succession: &Succession,
+) -> Option<Successors> {
+    let chosen = succession.voters(bootstrap.cluster()?)?;
+    if bootstrap.has_server_list() {
+        return None;
+    }
+    bootstrap.voters_listed_by(&chosen.iter().map(|(id, _)| *id).collect())
+}
+
+/// Returns the voters that have taken the place of the initial members, unless one of those has a server's list.
+fn successors(succession: &Succession, view: &SuccessionView<'_>) -> Option<Successors> {
+    let SuccessionView {
+        cluster, bootstrap, ..
+    } = *view;
+    let chosen = succession.voters(cluster)?;
+    if bootstrap.has_server_list() {
+        return None;
+    }
+    if let Some(listed) = listed_by_successor(bootstrap, succession) {
+        return Some(listed);
+    }
+
+    // Only a new agent of the same server inherits an ordinal, so all founders may still bootstrap together.
+    let is_seated = |ordinal| chosen.iter().any(|(_, seated)| *seated == Some(ordinal));
+    let has_all_founders = (1..).take(cluster.voters.len()).all(is_seated);
+
+    let mut agents: BTreeSet<_> = chosen.iter().map(|(id, _)| *id).collect();
+    let mut voters = Vec::new();
+    for (voter, ordinal) in chosen {
+        // As with an initial member, the vote goes with the server's data if its agent has lost its state.
+        let current_agent = bootstrap.current_agent_of(voter, cluster.id);
+        let is_other_agent = agents.insert(current_agent);
+        let agent = if is_other_agent { current_agent } else { voter };
+        voters.push(describe_voter(agent, ordinal, cluster, view.membership));
+    }
+
+    Some(Successors {
+        cluster_id: cluster.id,
+        voters,
+        config_index: None,
+        has_creator: succession.has_creator() || succession.has_launcher(),
+        is_restarted: succession.is_restarted() && !has_all_founders,
+    })
+}
+
+/// An initial member keeps the ordinal that it has among the founders, even if it has been replaced and has returned.
+fn describe_voter(
+    id: NodeId,
+    ordinal: Option<u32>,
+    cluster: &Cluster,
+    membership: &Membership,
+) -> Voter {
+    if let Some(founder) = cluster.voters.iter().find(|voter| voter.id == Some(id)) {
+        return founder.clone();
+    }
+
+    let member = membership.members.get(&id);
+    Voter {
+        id: Some(id),
+        ordinal: ordinal.and_then(|ordinal| ordinal.try_into().ok()),
+        name: member.map(|member| VoterName(member.name.clone())),
+        endpoints: member.map_or_else(Endpoints::new, |member| member.endpoints.clone()),
+    }
+}

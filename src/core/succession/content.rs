@@ -1,0 +1,88 @@
+//! Decides what a seat says about the data beside its holder. Only the holder changes that, by a ballot.
+
+use minicbor::{Decode, Encode};
+use serde::{Deserialize, Serialize};
+
+/// What the voters have agreed about the server of a seat's holder.
+#[derive(
+    Debug,
+    Clone,
+    Copy,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    Encode,
+    Decode,
+)]
+#[serde(rename_all = "snake_case")]
+#[cbor(index_only)]
+pub(super) enum Content {
+    /// It has not spoken, or an agent of 0.9.0 has passed the seats on without their contents.
+    #[default]
+    #[n(0)]
+    Unknown,
+    /// It has asked for its peers, and has never reported data under this ordinal.
+    #[n(1)]
+    Empty,
+    /// It has reported data.
+    #[n(2)]
+    Full,
+    /// It has had data under this ordinal, and no longer has. It must not start with that ordinal again.
+    #[n(3)]
+    Lost,
+}
+
+/// What the local server has last said about its data.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+pub(super) enum LocalData {
+    /// It has not said whether it has any. A plain request for the peers does not, because a person may have made it.
+    #[default]
+    Unreported,
+    Present,
+    /// It has data that does not belong to this host's seat.
+    Foreign,
+    Absent,
+    /// It has none, and has provably written nothing since it was last allowed to start.
+    Unwritten,
+}
+
+/// What an agent knows about its own server.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+pub(super) struct LocalServer {
+    pub(super) data: LocalData,
+    pub(super) has_asked: bool,
+    /// True if it has ever had data of this cluster, or has been started by a launcher.
+    pub(super) has_run: bool,
+    /// True if its last answer without data told it to create the cluster.
+    pub(super) was_told_to_create: bool,
+}
+
+impl Content {
+    /// Returns the content that follows from what the holder's `server` has said.
+    pub(super) fn after(self, server: LocalServer) -> Self {
+        use LocalData::{Absent, Foreign, Present, Unreported, Unwritten};
+
+        match (server.data, self) {
+            (Present, _) | (Unreported, Self::Full) => Self::Full,
+            // The creator may try again without a ballot, so its seat must go on keeping others from the role.
+            (Unwritten, Self::Full) if server.was_told_to_create => Self::Full,
+            (Absent, Self::Full) if server.was_told_to_create && !server.has_run => Self::Full,
+            (Foreign | Absent, Self::Full) | (_, Self::Lost) => Self::Lost,
+            (Foreign, _) => Self::Unknown,
+            (Absent | Unreported, Self::Unknown) if server.has_run => Self::Lost,
+            (Absent | Unreported | Unwritten, _) if server.has_asked => Self::Empty,
+            (Absent | Unreported | Unwritten, _) => self,
+        }
+    }
+}
+
+impl LocalServer {
+    pub(super) fn has_any_data(self) -> bool {
+        matches!(self.data, LocalData::Present | LocalData::Foreign)
+    }
+}

@@ -1,0 +1,99 @@
+//! Says what is wrong with the data in the seats, for the status.
+
+use std::time::Instant;
+
+use super::{creator::Verdict, notes::Notes, peers::Seating, seats::Seat};
+
+/// Why the seats do not all have their data. Each string is a host's name.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum DataProblem {
+    /// No cluster is created, because the servers of these hosts have not asked for their peers.
+    SilentSeats(Vec<String>),
+    /// This host is to create the cluster, but has not reported data.
+    CreatorWaits(String),
+    /// The same for a host that is down.
+    CreatorDown(String),
+    /// Servers may have started before the agents could choose a creator. `is_awaited` is true if the local one is known to
+    /// be empty, and so waits for one.
+    NoCreator { is_awaited: bool },
+    /// No seat has data, but this host has.
+    Unseated(String),
+    /// The seats have had data, and none has any now.
+    AllLost,
+    /// The servers of the `empty` hosts have not reported data. `creator` is set if no other has ever done so either.
+    MissingCopies {
+        empty: Vec<String>,
+        creator: Option<String>,
+    },
+}
+
+impl Seating<'_> {
+    pub(super) fn data_problem(&self, now: Instant) -> Option<DataProblem> {
+        let facts = self.facts(now);
+        if facts.full_voter.is_some()
+            || self.policy.is_full(&self.me) && self.seats.entry_of(self.me).is_some()
+        {
+            return self.missing_copies();
+        }
+        if facts.server.has_any_data() {
+            return Some(DataProblem::Unseated(self.name_of(self.me)));
+        }
+
+        let has_had_creator = self.seats.creation.creator.is_some();
+        let has_had_data = self.seats.entries.iter().any(Seat::has_had_data)
+            || self.view.bootstrap.has_report_about(self.view.cluster.id);
+        match facts.obstacle() {
+            Verdict::AwaitData(host) => Some(DataProblem::Unseated(self.name_of(host))),
+            // The server has said that its cluster runs, although it reports no data.
+            _ if self.view.cluster.established && !has_had_data => None,
+            Verdict::AwaitCreator(host) if self.policy.is_live(&host) => {
+                Some(DataProblem::CreatorWaits(self.name_of(host)))
+            }
+            Verdict::AwaitCreator(host) => Some(DataProblem::CreatorDown(self.name_of(host))),
+            Verdict::NoData if has_had_data => Some(DataProblem::AllLost),
+            Verdict::NoData => facts.server.has_asked.then_some(DataProblem::NoCreator {
+                is_awaited: self.intent.has_launcher,
+            }),
+            Verdict::AwaitSeats
+            | Verdict::Create
+            | Verdict::Join
+            | Verdict::Apply
+            | Verdict::Renumber => {
+                let is_awaited = has_had_creator
+                    || self
+                        .policy
+                        .live_voters()
+                        .any(|voter| Notes::of(voter).awaits_creator);
+                let silent = Vec::from_iter(facts.silent_seats().map(|host| self.name_of(host)));
+                match self.seats.creation.creator {
+                    Some(creator) if silent.is_empty() => {
+                        Some(DataProblem::CreatorDown(self.name_of(creator)))
+                    }
+                    Some(_) | None => (is_awaited && !silent.is_empty())
+                        .then_some(DataProblem::SilentSeats(silent)),
+                }
+            }
+        }
+    }
+
+    fn missing_copies(&self) -> Option<DataProblem> {
+        let policy = &self.policy;
+        let holders = self.seats.occupied().map(|seat| seat.holder);
+        let empty = holders.filter(|id| policy.is_live(id) && !policy.is_full(id));
+        let empty = Vec::from_iter(empty.map(|id| self.name_of(id)));
+        if empty.is_empty() {
+            return None;
+        }
+
+        let mut used = self.seats.entries.iter().filter(|seat| seat.has_had_data());
+        let only_holder = used
+            .next()
+            .map(|seat| seat.holder)
+            .filter(|_holder| used.next().is_none());
+        let creator = only_holder.filter(|holder| self.seats.creation.creator == Some(*holder));
+        Some(DataProblem::MissingCopies {
+            empty,
+            creator: creator.map(|id| self.name_of(id)),
+        })
+    }
+}

@@ -1,0 +1,162 @@
+//! Handles the requests of the local server, and an operator's command to make it the creator.
+
+use std::time::{Duration, Instant};
+
+use super::{
+    CREATOR_ORDER_TIMEOUT, Succession,
+    content::{Content, LocalData},
+    creator::Asker,
+    heirs::{DataIdentity, Presented},
+    intent::CreatorOrder,
+    peers::{CreatorRefused, NoPeers, Peers, Seating},
+    view::SuccessionView,
+};
+use crate::bootstrap::DataLoss;
+
+/// Time for which a server counts as waiting after a request. The manual's commands repeat theirs every second.
+const WAITING_TIME: Duration = Duration::from_secs(5);
+
+impl Succession {
+    /// Returns the answer to a request for the peers. Unless it comes from an observer, the request says that this host's
+    /// server wants to start.
+    pub(crate) fn peers(
+        &mut self,
+        asker: Asker,
+        view: &SuccessionView<'_>,
+        now: Instant,
+    ) -> Result<Peers, NoPeers> {
+        if view.has_server_changed_list {
+            return Err(NoPeers::ListedByServer);
+        }
+        if asker == Asker::Observer || view.is_listed_by_server {
+            return self.seating_for_server(view)?.answer(Asker::Observer, now);
+        }
+
+        self.intent.server.has_asked = true;
+        self.intent.server.has_launcher |= asker == Asker::Launcher;
+        let answer = self.seating_for_server(view)?.answer(asker, now);
+
+        let intent = &mut self.intent.server;
+        match &answer {
+            Ok(_) => intent.waits_until = None,
+            Err(NoPeers::Agreeing | NoPeers::AwaitingSeats(_)) => {
+                intent.waits_until = Some(now + WAITING_TIME)
+            }
+            Err(_) => {}
+        }
+        answer
+    }
+
+    /// Takes the identity that comes with the local server's report, or `None` if that has none.
+    pub(crate) fn present(&mut self, identity: Option<DataIdentity>, now: Instant) {
+        if self.presented.map(|presented| presented.identity) != identity {
+            self.presented = identity.map(|identity| Presented {
+                identity,
+                is_copy: false,
+            });
+            self.intent.server.presented_at = None;
+        }
+        self.intent.server.presented_at.get_or_insert(now);
+        self.intent.server.is_creating = false;
+    }
+
+    /// Checks that the presented data may start on this host.
+    pub(crate) fn check_presented(
+        &self,
+        view: &SuccessionView<'_>,
+        now: Instant,
+    ) -> Result<(), NoPeers> {
+        match self.seating(view) {
+            Some(seating) if self.presented.is_some() => seating.claim(now).map(drop),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Asks the voters to make the creator's seat full, and succeeds once they have.
+    pub(crate) fn begin_creation(
+        &mut self,
+        view: &SuccessionView<'_>,
+        now: Instant,
+    ) -> Result<(), NoPeers> {
+        let checked = self.seating_for_server(view)?.check_creation(now);
+        self.intent.server.is_creating = checked == Err(NoPeers::Agreeing);
+        checked
+    }
+
+    /// Returns true if the local server has reported data, and a ballot will shortly make its seat full.
+    pub(crate) fn is_report_pending(&self, view: &SuccessionView<'_>, now: Instant) -> bool {
+        self.seating(view).is_some_and(|seating| {
+            let seat = seating.seats.entry_of(self.me);
+            seat.is_some_and(|seat| seat.content != Content::Full)
+                && seating.local_server(now).data == LocalData::Present
+                && seating.policy.has_live_majority()
+                && self.may_vote(view)
+        })
+    }
+
+    /// Returns true if a launcher starts the local server from its seat, which then decides whether an empty one may start.
+    pub(crate) fn has_launcher(&self) -> bool {
+        self.intent.server.has_launcher
+    }
+
+    /// Makes this node ask for the role of creator, on an operator's word that no server has data.
+    pub(crate) fn order_creation(
+        &mut self,
+        loss: DataLoss,
+        view: &SuccessionView<'_>,
+        now: Instant,
+    ) -> Result<(), CreatorRefused> {
+        if view.is_listed_by_server {
+            return Err(NoPeers::ListedByServer.into());
+        }
+        let seating = self.seating_for_server(view)?;
+        seating.check_order(loss, now)?;
+
+        self.intent.server.order = Some(CreatorOrder {
+            replaces: seating.seats.creation,
+            loss,
+            until: now + CREATOR_ORDER_TIMEOUT,
+        });
+        self.present(None, now);
+        Ok(())
+    }
+
+    /// Ends the requests that have been served or have lapsed, and notes if the presented data has turned out to be a copy.
+    pub(super) fn review_requests(&mut self, view: &SuccessionView<'_>, now: Instant) {
+        self.intent
+            .server
+            .waits_until
+            .take_if(|until| *until <= now);
+
+        let Some(seating) = self.seating(view) else {
+            return;
+        };
+        let own = seating.seats.entry_of(self.me).copied();
+        let creation = seating.seats.creation;
+        let presented_at = self.intent.server.presented_at;
+        let is_copy = presented_at.is_some_and(|at| seating.proves_copy(at, now));
+
+        let is_empty_creator = creation.creator == Some(self.me)
+            && creation.is_forced
+            && own.is_some_and(|seat| seat.content == Content::Empty && !seat.has_had_data());
+        self.intent.server.order.take_if(|_order| is_empty_creator);
+
+        let seated = own.map(|seat| DataIdentity {
+            cluster_id: view.cluster.id,
+            ordinal: seat.ordinal,
+        });
+        self.presented
+            .take_if(|presented| Some(presented.identity) == seated);
+        if let Some(presented) = &mut self.presented {
+            presented.is_copy |= is_copy;
+        }
+    }
+
+    /// A cluster has no seats if it is older than its agents, which then know it only from its servers.
+    fn seating_for_server<'a>(
+        &'a self,
+        view: &'a SuccessionView<'a>,
+    ) -> Result<Seating<'a>, NoPeers> {
+        self.seating(view).ok_or(NoPeers::ListedByServer)
+    }
+}

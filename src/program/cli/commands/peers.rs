@@ -1,0 +1,131 @@
+//! Implements `peers`, which waits for this host's seat, and keeps the data's identity in the server's directory.
+
+use std::{
+    num::NonZeroU16,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use chronik_core::succession::DataIdentity;
+use chronik_node::api::peers::{Peers, PeersRequest};
+use chronik_servers::launch::{data_dir::DataDir, seat_file};
+use clap::Args;
+
+use crate::cli::{
+    api_flags::ApiFlags,
+    client::{Client, ClientError},
+    error::CliError,
+    output::{Outcome, Output, wait_progress::WaitProgress},
+};
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// The prefix of the server id that the directory gets. Only `exec` reads that id.
+const SERVER_NAME: &str = "server";
+
+/// The flags of `peers`.
+#[derive(Debug, Args)]
+pub(crate) struct PeersArgs {
+    #[command(flatten)]
+    at: ApiFlags,
+    /// The server's data directory, in which any file or subdirectory counts as data [default: only look]
+    ///
+    /// The cluster id and the ordinal are kept there, in `.chronik-seat.json`. Without this flag, the agent records nothing, and no server may start on the answer.
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+    /// Do not count a joining server as a copy of the data yet; run the command again once it is one
+    #[arg(long, requires = "data_dir")]
+    report_later: bool,
+    /// Print the peers as HOST:PORT,… instead of JSON
+    #[arg(long)]
+    port: Option<NonZeroU16>,
+    /// How long to wait [default: no limit]
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    timeout: Option<Duration>,
+}
+
+pub(crate) async fn run(args: &PeersArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
+    let client = args.at.client()?;
+    let mut waiting = WaitProgress::new(args.timeout, output);
+
+    let peers = loop {
+        let answer = match &args.data_dir {
+            Some(dir) => {
+                waiting
+                    .report_during(take_seat(&client, dir, args.report_later))
+                    .await
+            }
+            None => waiting.report_during(look(&client)).await,
+        };
+        match answer {
+            Ok(peers) => break peers,
+            Err(CliError::Client(ClientError::Refused {
+                status: 503,
+                detail,
+                ..
+            })) => waiting.set_reason(detail),
+            Err(CliError::Client(error)) if error.is_transient() => {
+                waiting.set_reason(error.to_string())
+            }
+            Err(error) => return Err(error),
+        }
+
+        if waiting.is_expired() {
+            return Ok(waiting.report_timeout()?);
+        }
+        waiting
+            .report_during(tokio::time::sleep(RETRY_INTERVAL))
+            .await;
+    };
+
+    let text = match args.port {
+        Some(port) => peers.with_port(port),
+        None => serde_json::to_string(&peers).expect("the answer has only plain fields"),
+    };
+    writeln!(output.out, "{text}")?;
+    Ok(Outcome::Done)
+}
+
+async fn look(client: &Client) -> Result<Peers, CliError> {
+    let mut peers: Peers = client.get_json("/v1/peers?look=true").await?;
+    peers.create = false;
+    Ok(peers)
+}
+
+/// Reports what is in `dir` now, because its volume may be mounted at any time, and prepares the server's start.
+async fn take_seat(client: &Client, dir: &Path, report_later: bool) -> Result<Peers, CliError> {
+    let data = DataDir::generic(None, dir, &[], SERVER_NAME)?;
+    let found = data.inspect()?;
+    let request = if found.has_state {
+        report_of_data(seat_file::read(dir)?)
+    } else {
+        PeersRequest {
+            unwritten: found.unwritten,
+            ..PeersRequest::default()
+        }
+    };
+    let peers: Peers = client.post_slow("/v1/peers", &request).await?;
+
+    let identity = DataIdentity {
+        cluster_id: peers.cluster_id,
+        ordinal: peers.ordinal,
+    };
+    seat_file::write(dir, identity)?;
+
+    // The server may write at any time from here on. The recorded start lets the next run see whether it has.
+    if !found.has_state && (peers.create || !report_later) {
+        data.record_start()?;
+        let _: Peers = client
+            .post_slow("/v1/peers", &report_of_data(Some(identity)))
+            .await?;
+    }
+    Ok(peers)
+}
+
+fn report_of_data(identity: Option<DataIdentity>) -> PeersRequest {
+    PeersRequest {
+        has_state: true,
+        cluster_id: identity.map(|identity| identity.cluster_id),
+        ordinal: identity.map(|identity| identity.ordinal),
+        unwritten: false,
+    }
+}

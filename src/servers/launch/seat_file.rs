@@ -1,0 +1,76 @@
+//! Keeps the identity of a server's data beside that data, so that the two move together.
+
+use std::{fs, io, path::Path};
+
+use chronik_core::succession::DataIdentity;
+use chronik_os::atomic_file;
+use serde::{Deserialize, Serialize};
+
+use super::{data_dir::SEAT_FILE, error::ExecError};
+
+const VERSION: u32 = 1;
+/// World-readable, because the identity is no secret.
+const MODE: u32 = 0o644;
+
+#[derive(Serialize, Deserialize)]
+struct Stored {
+    version: u32,
+    #[serde(flatten)]
+    identity: DataIdentity,
+}
+
+/// Returns the identity of the data in `dir`, or `None` if it has never had a seat.
+///
+/// # Errors
+/// Fails if the file is unreadable, damaged, or from a later release.
+pub fn read(dir: &Path) -> Result<Option<DataIdentity>, ExecError> {
+    let path = dir.join(SEAT_FILE);
+    let identity = match fs::read(&path) {
+        Ok(bytes) => parse(&bytes),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) => Err(error),
+    };
+
+    identity.map(Some).map_err(|error| ExecError::File {
+        what: "cannot read",
+        path,
+        error,
+    })
+}
+
+/// Stores the identity of the data in `dir`. An unchanged one leaves the directory as it is.
+///
+/// # Errors
+/// Fails if the file cannot be written.
+pub fn write(dir: &Path, identity: DataIdentity) -> Result<(), ExecError> {
+    if read(dir).is_ok_and(|stored| stored == Some(identity)) {
+        return Ok(());
+    }
+
+    let path = dir.join(SEAT_FILE);
+    let stored = Stored {
+        version: VERSION,
+        identity,
+    };
+    let text = serde_json::to_string(&stored).expect("the identity has only plain fields") + "\n";
+    atomic_file::replace(&path, text.as_bytes(), MODE).map_err(|error| ExecError::File {
+        what: "cannot write",
+        path,
+        error: io::Error::other(error),
+    })
+}
+
+fn parse(bytes: &[u8]) -> io::Result<DataIdentity> {
+    let stored: Stored = serde_json::from_slice(bytes).map_err(|error| {
+        io::Error::other(format!(
+            "{error}: restore the file, or delete it if this data has always been on this host"
+        ))
+    })?;
+    if stored.version != VERSION {
+        let version = stored.version;
+        return Err(io::Error::other(format!(
+            "it has version {version}: use the release that wrote it"
+        )));
+    }
+    Ok(stored.identity)
+}

@@ -1,0 +1,262 @@
+//! Data that presents its identity gets its seat and its ordinal back.
+
+use chronik_core::{
+    machine::SeatReport,
+    membership::ReservedTag,
+    succession::{Asker, DataIdentity, DataProblem, NoPeers, Peers},
+};
+
+use super::{
+    FOUNDERS, SECOND,
+    defaults::{confirm_termination, list_only_running_hosts},
+    group::Group,
+    seats::{
+        Data, data_problem, default_group, look, reinstall_agents, report, send, server_report,
+        terminate_and_replace, with_data,
+    },
+};
+use crate::world::{HostIndex, servers::REPLACE_AFTER};
+
+#[test]
+fn moved_volume_takes_its_ordinal_back_on_the_successor() {
+    let mut group = with_data(default_group(0));
+    let before = look(&mut group, FOUNDERS[1]).unwrap();
+    let successor = terminate_and_replace(&mut group, FOUNDERS[1]);
+
+    let after = start(&mut group, successor, Some(&before)).unwrap();
+
+    assert_eq!(place(&after), place(&before));
+}
+
+#[test]
+fn moved_volume_outranks_a_successor_until_that_has_data() {
+    for is_refilled in [false, true] {
+        let mut group = with_data(default_group(0));
+        let before = look(&mut group, FOUNDERS[1]).unwrap();
+        let successor = terminate_and_replace(&mut group, FOUNDERS[1]);
+        start(&mut group, successor, None).unwrap();
+        if is_refilled {
+            report(&mut group, successor, Data::Present);
+        }
+        let heir = group.launch(1)[0];
+
+        let answer = start(&mut group, heir, Some(&before));
+
+        let expected = if is_refilled {
+            Err(NoPeers::NoSeat(3))
+        } else {
+            Ok(place(&before))
+        };
+        assert_eq!(answer.map(|peers| place(&peers)), expected);
+        assert_eq!(look(&mut group, successor).is_ok(), is_refilled);
+    }
+}
+
+#[test]
+fn swapped_volumes_swap_the_seats() {
+    let [one, other, _] = FOUNDERS;
+    let mut group = with_data(default_group(0));
+    let first = look(&mut group, one).unwrap();
+    let second = look(&mut group, other).unwrap();
+
+    assert!(start(&mut group, one, Some(&second)).is_err());
+    let on_other = start(&mut group, other, Some(&first)).unwrap();
+    let on_one = start(&mut group, one, Some(&second)).unwrap();
+
+    assert_eq!(
+        (place(&on_other), place(&on_one)),
+        (place(&first), place(&second))
+    );
+}
+
+#[test]
+fn data_of_another_cluster_is_refused_and_blocks_the_creation() {
+    let foreign = look(&mut default_group(1), FOUNDERS[0]).unwrap();
+    let mut group = default_group(0);
+    let waiting = group.launch(1)[0];
+
+    let answer = start(&mut group, waiting, Some(&foreign));
+
+    assert!(matches!(answer, Err(NoPeers::OtherCluster { .. })));
+    for host in FOUNDERS {
+        assert!(start(&mut group, host, None).is_err());
+    }
+}
+
+/// No cloud says whether the holder runs, and both its agent and the copy's restart.
+#[test]
+fn copy_of_a_running_member_is_refused_until_that_is_permanently_gone() {
+    let holder = FOUNDERS[0];
+    let mut group = with_data(default_group(0));
+    let before = look(&mut group, holder).unwrap();
+    let copy = group.launch(1)[0];
+    assert!(matches!(
+        start(&mut group, copy, Some(&before)),
+        Err(NoPeers::DataInUse { .. })
+    ));
+
+    group.power_off(&[holder, copy]);
+    group.power_on(copy);
+    list_only_running_hosts(&mut group);
+    assert!(matches!(
+        start(&mut group, copy, Some(&before)),
+        Err(NoPeers::DataInUse { .. })
+    ));
+
+    group.terminate(&[holder]);
+    confirm_termination(&mut group, holder);
+    assert_eq!(
+        place(&start(&mut group, copy, Some(&before)).unwrap()),
+        place(&before)
+    );
+}
+
+#[test]
+fn moved_volume_waits_while_the_cloud_lists_its_host_as_running() {
+    let holder = FOUNDERS[0];
+    let mut group = with_data(default_group(0));
+    let before = look(&mut group, holder).unwrap();
+    let heir = group.launch(1)[0];
+    group.power_off(&[holder]);
+    group.run_for(20 * SECOND);
+    assert!(matches!(
+        start(&mut group, heir, Some(&before)),
+        Err(NoPeers::HolderMayRun { .. })
+    ));
+
+    list_only_running_hosts(&mut group);
+
+    assert_eq!(
+        place(&start(&mut group, heir, Some(&before)).unwrap()),
+        place(&before)
+    );
+}
+
+/// The heir loses power between the removal of the old agent and its own addition.
+#[test]
+fn seat_waits_for_an_heir_that_is_down_until_that_is_gone() {
+    for is_gone in [false, true] {
+        let heir = FOUNDERS[2];
+        let mut group = with_data(default_group(0));
+        let before = look(&mut group, heir).unwrap();
+        let spare = group.launch(1)[0];
+        reinstall_agents(&mut group, &[heir]);
+        group.run_for(20 * SECOND);
+
+        ask_once(&mut group, heir, Some(&before)).ok();
+        let world = &mut group.cluster.world;
+        let mut steps = 0..100_000;
+        while world.quorum(heir).voters != 2 {
+            steps.next().expect("the old agent is removed");
+            world.run_for(SECOND / 5_000);
+        }
+        group.power_off(&[heir]);
+        group.run_for(60 * SECOND);
+        assert!(look(&mut group, spare).is_err());
+
+        if is_gone {
+            list_only_running_hosts(&mut group);
+            group.run_for(REPLACE_AFTER + 60 * SECOND);
+            assert_eq!(place(&look(&mut group, spare).unwrap()), (before.seat, 4));
+        } else {
+            group.power_on(heir);
+            assert_eq!(
+                place(&start(&mut group, heir, Some(&before)).unwrap()),
+                place(&before)
+            );
+        }
+    }
+}
+
+#[test]
+fn holder_that_has_lost_its_disk_joins_as_a_new_member() {
+    let host = FOUNDERS[0];
+    let mut group = with_data(default_group(0));
+    let before = look(&mut group, host).unwrap();
+
+    let after = start(&mut group, host, None).unwrap();
+
+    assert_eq!(
+        (after.seat, after.ordinal, after.create),
+        (before.seat, 4, false)
+    );
+    assert_eq!(group.cluster.world.decision_name(host), "join");
+    let member = group.cluster.world.gossip(host).own_metadata();
+    assert_eq!(ReservedTag::Held.of(&member.tags), None);
+}
+
+#[test]
+fn empty_server_beside_a_new_agent_gets_the_seat_with_a_new_ordinal() {
+    let host = FOUNDERS[2];
+    let mut group = with_data(default_group(0));
+    let before = look(&mut group, host).unwrap();
+
+    reinstall_agents(&mut group, &[host]);
+
+    assert_eq!(
+        place(&start(&mut group, host, None).unwrap()),
+        (before.seat, 4)
+    );
+}
+
+/// The volumes have only failed to mount, so the data returns later.
+#[test]
+fn servers_that_are_all_empty_wait_and_keep_their_ordinals() {
+    let mut group = with_data(default_group(0));
+    let before = FOUNDERS.map(|host| look(&mut group, host).unwrap());
+
+    for _ in 0..20 {
+        for host in FOUNDERS {
+            assert!(ask_once(&mut group, host, None).is_err());
+        }
+        group.run_for(SECOND);
+    }
+    assert_eq!(
+        data_problem(&group, FOUNDERS[0]),
+        Some(DataProblem::AllLost)
+    );
+
+    for (host, before) in FOUNDERS.into_iter().zip(&before) {
+        assert_eq!(
+            place(&start(&mut group, host, Some(before)).unwrap()),
+            place(before)
+        );
+    }
+}
+
+fn place(peers: &Peers) -> (u32, u32) {
+    (peers.seat, peers.ordinal)
+}
+
+/// Asks for up to half a minute, with the data that was written on the `earlier` answer, or with none.
+fn start(group: &mut Group, host: HostIndex, earlier: Option<&Peers>) -> Result<Peers, NoPeers> {
+    for _ in 0..30 {
+        if let Ok(peers) = ask_once(group, host, earlier) {
+            return Ok(peers);
+        }
+        group.run_for(SECOND);
+    }
+    ask_once(group, host, earlier)
+}
+
+fn ask_once(group: &mut Group, host: HostIndex, earlier: Option<&Peers>) -> Result<Peers, NoPeers> {
+    let data = if earlier.is_some() {
+        Data::Present
+    } else {
+        Data::Absent
+    };
+    let report = SeatReport {
+        report: server_report(group, host, data),
+        identity: earlier.map(|peers| DataIdentity {
+            cluster_id: peers.cluster_id,
+            ordinal: peers.ordinal,
+        }),
+        is_start: false,
+    };
+    send(group, host, report)?;
+
+    let world = &mut group.cluster.world;
+    world.drive_machine(host, |machine, now| {
+        machine.ask_for_peers(Asker::Launcher, now)
+    })
+}
