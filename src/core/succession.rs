@@ -900,8 +900,12 @@ impl Succession {
             self.deferred = Some((from, message));
             return;
         }
-        // A ballot that advances is not started again, however slow the voters' disks are.
-        if matches!(message.body, Body::Promise(..)) && message.list == list {
+        // A ballot that advances is neither started again nor outbid, however slow the voters' disks are.
+        let is_progress = matches!(
+            message.body,
+            Body::Promise(..) | Body::Accept(_) | Body::Accepted(_)
+        );
+        if is_progress && message.list == list {
             self.schedule.record_progress(now);
         }
         if matches!(message.body, Body::RollCall(_)) && view.has_had_server {

@@ -33,7 +33,7 @@ impl ClusterMatch {
             return Self::Open;
         };
         // `adopted` is the id that the server's cluster would get in an adoption. Only an adopted cluster has no
-        // `initial_config`. Its id need not derive from its servers' identifier, so a mismatch is left open.
+        // initial configuration. Its id need not derive from its servers' identifier, so a mismatch is left open.
         let adopted = adopted(driver, name, identity);
 
         let Some(initial_config) = &cluster.initial_config else {

@@ -13,31 +13,191 @@ use crate::support::{
 const TIMEOUT: Duration = Duration::from_secs(30);
 const HAS_DATA: &str = r#"{"has_state":true}"#;
 
+/// These are the two calls of release 0.9.0.
 #[test]
-fn first_host_that_asks_creates_the_cluster_until_it_reports_data() {
-    let [first, second, third] = &start_founders();
+fn lowest_seat_creates_the_cluster_until_it_reports_data() {
+    let founders = start_founders();
 
-    let answers = [second, first, third, second].map(peers_of);
+    let answers = ask_together(&founders);
     assert_eq!(
         answers.each_ref().map(|answer| answer["create"].clone()),
-        [true, false, false, true]
+        [true, false, false]
     );
-    for answer in &answers {
-        let seat = usize::try_from(answer["seat"].as_u64().unwrap()).unwrap();
+    for (seat, answer) in answers.iter().enumerate() {
         assert_eq!(answer["peers"], answers[0]["peers"]);
-        assert_eq!(answer["peers"][seat - 1]["ordinal"], answer["ordinal"]);
+        assert_eq!(answer["peers"][seat]["ordinal"], answer["ordinal"]);
     }
+    assert_eq!(peers_of(&founders[0])["create"], true);
 
-    assert_eq!(second.put("/v1/server", HAS_DATA).status(), 200);
-    assert_eq!(peers_of(second)["create"], false);
-    for agent in [first, second, third] {
+    for agent in &founders {
+        assert_eq!(agent.put("/v1/server", HAS_DATA).status(), 200);
+        assert_eq!(peers_of(agent)["create"], false);
+    }
+    for agent in &founders {
         wait_until_healthy(agent);
     }
 }
 
 #[test]
-fn servers_stay_listed_after_a_report_of_data_and_follow_the_seats() {
+fn command_waits_for_every_seat_and_status_names_the_silent_one() {
     let [first, second, third] = &start_founders();
+    let dir = TestDir::new();
+    let silent = third.get("/v1/self").json()["name"]
+        .as_str()
+        .unwrap()
+        .to_owned();
+
+    let output = run_cli_on(
+        first,
+        &format!("peers --data-dir {} --timeout 2s", dir.0.display()),
+    );
+
+    assert_eq!(output.code, 3);
+    assert!(output.stderr.contains(&silent), "{output:?}");
+    first.get("/v1/peers");
+    wait_for_status(second, &silent, "has not asked for its peers");
+}
+
+#[test]
+fn data_keeps_its_seat_on_another_host_and_a_copy_is_refused() {
+    let [first, second, mut third] = start_founders();
+    let dirs = create_cluster([&first, &second, &third], "");
+    let spare = start_spare(&first);
+
+    let refused = run_cli_on(&spare, &peers_command(&dirs[2]));
+    assert_eq!(refused.code, 1);
+    assert!(
+        refused.stderr.contains("is a copy of member 3"),
+        "{refused:?}"
+    );
+    drop(spare);
+
+    third.kill();
+    let answer = take_seat(&start_spare(&first), &dirs[2]);
+    assert_eq!(
+        (&answer["seat"], &answer["ordinal"]),
+        (&json!(3), &json!(3))
+    );
+}
+
+#[test]
+fn server_that_has_lost_its_disk_joins_as_a_new_member() {
+    let founders = start_founders();
+    create_cluster(founders.each_ref(), "");
+
+    let answer = take_seat(&founders[0], &TestDir::new());
+
+    assert_eq!(
+        (&answer["seat"], &answer["ordinal"], &answer["create"]),
+        (&json!(1), &json!(4), &json!(false))
+    );
+    wait_until_healthy(&founders[0]);
+}
+
+#[test]
+fn joining_server_is_no_copy_until_it_reports_later() {
+    let founders = start_founders();
+    let [first, second, third] = &founders;
+    let dirs = create_cluster([first, second, third], " --report-later");
+
+    let refused = run_cli_on(first, "leave --for-good");
+    assert!(refused.stderr.contains("the last copy"), "{refused:?}");
+    take_seat(second, &dirs[1]);
+    wait_for_status(first, "DEGRADED", "has not reported data");
+
+    take_seat(third, &dirs[2]);
+    wait_until_healthy(first);
+}
+
+#[test]
+fn last_copy_is_replaced_only_with_consent() {
+    let [mut first, second, third] = start_founders();
+    let _dirs = create_cluster([&first, &second, &third], " --report-later");
+    let name = first.get("/v1/self").json()["name"]
+        .as_str()
+        .unwrap()
+        .to_owned();
+    let _spare = start_spare(&second);
+    first.kill();
+    wait_for_status(&second, "DEGRADED", "the last copy");
+
+    let refused = run_cli_on(
+        &second,
+        &format!("voters replace {name} --yes --timeout 2s"),
+    );
+
+    assert!(
+        refused.stderr.contains("add --i-will-lose-data"),
+        "{refused:?}"
+    );
+    assert_succeeds(
+        &second,
+        &format!("voters replace {name} --yes --i-will-lose-data"),
+    );
+}
+
+#[test]
+fn creator_is_told_again_while_its_server_has_written_nothing() {
+    let agent = AgentProcess::start(&["--bootstrap-expect", "1"]);
+    let dir = TestDir::new();
+
+    let before = [(); 2].map(|()| take_seat(&agent, &dir)["create"].clone());
+    dir.file("data", "");
+
+    assert_eq!(before, [true, true]);
+    assert_eq!(take_seat(&agent, &dir)["create"], false);
+}
+
+#[test]
+fn loss_of_all_data_is_a_failure_until_an_operator_creates_again() {
+    let agent = AgentProcess::start(&["--bootstrap-expect", "1"]);
+    let [dir] = create_cluster([&agent], "");
+    std::fs::remove_file(dir.0.join("data")).unwrap();
+
+    let waited = run_cli_on(&agent, &format!("{} --timeout 2s", peers_command(&dir)));
+    assert_eq!(waited.code, 3, "{waited:?}");
+    wait_for_status(&agent, "UNAVAILABLE", "`chronik-agent bootstrap create`");
+
+    assert_succeeds(&agent, "bootstrap create --yes");
+    assert_eq!(take_seat(&agent, &dir)["create"], true);
+    wait_until_healthy(&agent);
+}
+
+#[test]
+fn data_of_another_cluster_is_refused_until_it_is_moved_aside() {
+    let [agent, other] = [(); 2].map(|()| AgentProcess::start(&["--bootstrap-expect", "1"]));
+    let [dir] = create_cluster([&other], "");
+
+    for command in [
+        peers_command(&dir),
+        format!("exec --attest {} -- echo {{{{ordinal}}}}", dir.0.display()),
+    ] {
+        let refused = run_cli_on(&agent, &command);
+        assert_eq!((refused.code, refused.stdout.as_str()), (1, ""));
+        assert!(refused.stderr.contains("belongs to cluster"), "{refused:?}");
+    }
+    wait_for_status(&agent, "DEGRADED", "belongs to another cluster");
+
+    assert_eq!(take_seat(&agent, &TestDir::new())["create"], true);
+    wait_until_healthy(&agent);
+}
+
+#[test]
+fn half_an_identity_is_a_bad_request() {
+    let agent = AgentProcess::start(&["--bootstrap-expect", "1"]);
+
+    let (status, detail) = agent
+        .post("/v1/peers", r#"{"has_state":true,"ordinal":1}"#)
+        .problem();
+
+    assert_eq!(status, 400);
+    assert!(detail.contains("send both or neither"), "{detail}");
+}
+
+#[test]
+fn servers_stay_listed_after_a_report_of_data_and_follow_the_seats() {
+    let founders = start_founders();
+    let [first, second, third] = &founders;
     let wait_for_servers = |agent: &AgentProcess, has_spare: bool| {
         poll_until(TIMEOUT, || {
             let response = agent.get("/v1/servers");
@@ -46,7 +206,7 @@ fn servers_stay_listed_after_a_report_of_data_and_follow_the_seats() {
             is_expected.then_some(()).ok_or(response.body)
         });
     };
-    assert_eq!(peers_of(first)["create"], true);
+    assert_eq!(ask_together(&founders)[0]["create"], true);
 
     assert_eq!(first.put("/v1/server", HAS_DATA).status(), 200);
     let spare = &start_spare(first);
@@ -61,12 +221,10 @@ fn servers_stay_listed_after_a_report_of_data_and_follow_the_seats() {
 }
 
 #[test]
-fn plain_list_has_the_callers_port_and_chooses_no_creator() {
+fn plain_list_has_the_callers_port_and_does_not_speak_for_the_seat() {
     let founders = start_founders();
-    let [first, second, _third] = &founders;
-    let mut by_seat = founders.each_ref();
-    by_seat.sort_by_key(|agent| look_at_peers(agent)["seat"].as_u64());
-    let peers = by_seat.map(|agent| {
+    let [first, second, third] = &founders;
+    let peers = founders.each_ref().map(|agent| {
         let myself = agent.get("/v1/self").json();
         myself["addr"].as_str().unwrap().replace(":7946", ":9000")
     });
@@ -74,7 +232,10 @@ fn plain_list_has_the_callers_port_and_chooses_no_creator() {
     let response = first.get("/v1/peers?port=9000");
 
     assert_eq!(response.body, peers.join(",") + "\n");
-    assert_eq!(peers_of(second)["create"], true);
+    assert_eq!(
+        [second, third].map(|agent| agent.get("/v1/peers").status()),
+        [503; 2]
+    );
 }
 
 #[test]
@@ -138,18 +299,23 @@ fn exec_tells_one_server_to_create_the_cluster_and_only_once() {
         let dir = dirs[host].0.display().to_string();
         let http = founders[host].http_flag();
         let script = format!("touch {dir}/data; echo {{{{ create | tojson }}}}");
-        run(["exec", &http, "--attest", &dir, "--", "sh", "-c", &script]).stdout
+        thread::spawn(move || {
+            run(["exec", &http, "--attest", &dir, "--", "sh", "-c", &script]).stdout
+        })
     };
 
-    let outputs = [0, 1, 2, 0].map(start_server);
+    let outputs = [0, 1, 2]
+        .map(start_server)
+        .map(|server| server.join().unwrap());
 
-    assert_eq!(outputs, ["true\n", "false\n", "false\n", "false\n"]);
+    assert_eq!(outputs, ["true\n", "false\n", "false\n"]);
+    assert_eq!(start_server(0).join().unwrap(), "false\n");
 }
 
 #[test]
 fn exec_keeps_the_ordinal_of_data_that_outlives_its_agent() {
-    let [first, _second, mut old_agent] = start_founders();
-    let dir = TestDir::new();
+    let [first, second, mut old_agent] = start_founders();
+    let [_, _, dir] = create_cluster([&first, &second, &old_agent], "");
     let start_server = |agent: &AgentProcess| {
         let dir = dir.0.display().to_string();
         let script = format!("touch {dir}/data; echo {{{{ ordinal }}}}");
@@ -177,7 +343,7 @@ fn exec_keeps_the_ordinal_of_data_that_outlives_its_agent() {
     old_agent.signal("TERM");
     old_agent.wait_for_exit();
     let flags = ["--bootstrap-expect", "3", "--retry-join", &seed];
-    let new_agent = start("host-2", &addr, &flags);
+    let new_agent = start("renamed", &addr, &flags);
 
     let restarted = start_server(&new_agent);
     assert_eq!((restarted.code, restarted.stdout), (0, ordinal));
@@ -206,9 +372,9 @@ fn exec_waits_for_no_seat_if_the_user_defines_the_variable() {
 
 #[test]
 fn status_gives_the_command_when_the_creator_is_lost() {
-    let [mut creator, second, third] = start_founders();
-    assert_eq!(peers_of(&creator)["create"], true);
-    assert_eq!(peers_of(&second)["create"], false);
+    let founders = start_founders();
+    assert_eq!(ask_together(&founders)[0]["create"], true);
+    let [mut creator, _second, third] = founders;
 
     creator.kill();
     poll_until(TIMEOUT, || {
@@ -258,15 +424,69 @@ fn report_with_an_empty_server_id_is_refused() {
     assert_eq!(agent.put("/v1/server", &report.to_string()).status(), 400);
 }
 
+/// Returns three agents in the order of their seats.
 fn start_founders() -> [AgentProcess; 3] {
     let (binds, seeds) = addrs(3);
     let flags = ["--bootstrap-expect", "3", "--retry-join", &seeds];
-    let founders = [0, 1, 2].map(|at| start(&format!("host-{at}"), &binds[at], &flags));
+    let mut founders = [0, 1, 2].map(|at| start(&format!("host-{at}"), &binds[at], &flags));
 
     for founder in &founders {
         wait_until_healthy(founder);
     }
+    founders.sort_by_cached_key(|agent| look_at_peers(agent)["seat"].as_u64());
     founders
+}
+
+/// Repeats the plain request on all hosts until each has an answer.
+fn ask_together(agents: &[AgentProcess; 3]) -> [Value; 3] {
+    let (answers, _) = poll_until(TIMEOUT, || {
+        let responses = agents.each_ref().map(|agent| agent.get("/v1/peers"));
+        match responses.iter().find(|response| response.status() != 200) {
+            Some(refused) => Err(refused.body.clone()),
+            None => Ok(responses.map(|response| response.json())),
+        }
+    });
+    answers
+}
+
+/// Runs `peers` with `flags` on all hosts together, and returns their directories, each with a file of data.
+fn create_cluster<const N: usize>(agents: [&AgentProcess; N], flags: &str) -> [TestDir; N] {
+    let dirs = [(); N].map(|()| TestDir::new());
+    let commands = Vec::from_iter(agents.iter().zip(&dirs).map(|(agent, dir)| {
+        let line = format!(
+            "{}{flags} --timeout 30s {}",
+            peers_command(dir),
+            agent.http_flag()
+        );
+        thread::spawn(move || run(line.split(' ')))
+    }));
+
+    for (command, dir) in commands.into_iter().zip(&dirs) {
+        let output = command.join().unwrap();
+        assert_eq!(output.code, 0, "{output:?}");
+        dir.file("data", "");
+    }
+    dirs
+}
+
+fn peers_command(dir: &TestDir) -> String {
+    format!("peers --data-dir {}", dir.0.display())
+}
+
+#[track_caller]
+fn take_seat(agent: &AgentProcess, dir: &TestDir) -> Value {
+    let output = run_cli_on(agent, &format!("{} --timeout 30s", peers_command(dir)));
+    assert_eq!(output.code, 0, "{output:?}");
+    serde_json::from_str(&output.stdout).unwrap()
+}
+
+fn wait_for_status(agent: &AgentProcess, one: &str, other: &str) {
+    poll_until(TIMEOUT, || {
+        let status = run_cli_on(agent, "status").stdout;
+        let status = Vec::from_iter(status.split_whitespace()).join(" ");
+        let has_both = status.contains(one) && status.contains(other);
+        has_both.then_some(()).ok_or(status)
+    });
 }
 
 fn start_spare(seed: &AgentProcess) -> AgentProcess {

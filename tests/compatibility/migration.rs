@@ -370,7 +370,7 @@ fn accepted_config_completes_with_same_cluster_id() {
         ["a", "b", "c"]
     );
 
-    // The `empty` records of `b` and `c` hold no vote.
+    // The `blank` records of `b` and `c` hold no vote.
     let hosts = LegacyHosts::new();
     let a = hosts.start_from_legacy_record("accepted", "a", BOOTSTRAP_EXPECT_3);
     let b = hosts.start_from_legacy_record("blank", "b", BOOTSTRAP_EXPECT_3);

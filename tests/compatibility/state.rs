@@ -63,7 +63,7 @@ fn released_state_loads_and_is_written_back_unchanged() {
             fixture.display()
         );
 
-        // Each start increases `epoch`, which proves that the file was rewritten. The bootstrap state (`initial_config`) and
+        // Each start increases `epoch`, which proves that the file was rewritten. The bootstrap state (`founding`) and
         // the format must be as before.
         let before = record_json(&files["node.json"]);
         let after = record_json(&written["node.json"]);

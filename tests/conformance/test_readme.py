@@ -63,7 +63,7 @@ def check_answer(text, shown):
     return answer
 
 
-def check_recipe(group, command, ask, shown, report):
+def check_recipe(group, command, ask, shown):
     """Asks without an agent, with too few agents, on the holders of the seats and on a later host."""
     first, *others = founders = group.cluster.hosts
     assert first.run(ask, timeout=2).returncode == TIMED_OUT
@@ -72,14 +72,15 @@ def check_recipe(group, command, ask, shown, report):
     assert first.run(ask, timeout=2).returncode == TIMED_OUT
 
     start(others, command, "agent")
-    answers = [check_answer(host.check(ask), shown) for host in founders]
-    assert [answer["create"] for answer in answers] == [True, False, False]
+    with ThreadPoolExecutor() as pool:
+        answers = list(pool.map(lambda host: check_answer(host.check(ask), shown), founders))
+    assert [answer["seat"] for answer in answers if answer["create"]] == [1]
     for host, answer in zip(founders, answers, strict=True):
-        assert answer["peers"] == answers[0]["peers"]
+        assert [it["host"] for it in answer["peers"]] == [it["host"] for it in answers[0]["peers"]]
         assert answer["peers"][answer["seat"] - 1]["name"] == host.name
 
     for host in founders:
-        host.check(report)
+        host.check("touch /var/lib/my-server/data")
         assert not json.loads(host.check(ask))["create"]
 
     later = group.launch()
@@ -91,7 +92,7 @@ def check_recipe(group, command, ask, shown, report):
     interrupt(founders)
     assert f"`{FORGET_CLUSTER}`" in (REPO / "README.md").read_text()
     for host in founders:
-        host.check(FORGET_CLUSTER)
+        host.check(f"{FORGET_CLUSTER} /var/lib/my-server")
 
 
 def code_blocks(page, count, start=""):
@@ -104,7 +105,7 @@ def code_blocks(page, count, start=""):
 
 @pytest.mark.smoke
 def test_readme_in_order(new_cluster):
-    run_and_test, demo, discover, members, expect, ask, answer, report, sidecar = code_blocks("README.md", 9)
+    run_and_test, demo, discover, members, expect, ask, answer, sidecar = code_blocks("README.md", 8)
     create_key, run_etcd, use_etcd, clean_up = code_blocks("docs/tutorial.md", 4, start="## Try it on three hosts")
     commands = [line.split("#")[0].strip() for line in run_and_test.splitlines()]
     assert commands == ["cargo run --no-default-features -- demo", "tests/run"], "only builds are left unrun"
@@ -123,7 +124,7 @@ def test_readme_in_order(new_cluster):
         interrupt(hosts)
 
         assert expect == discover.replace("\n", " --bootstrap-expect 3\n")
-        check_recipe(group, expect, ask, answer, report)
+        check_recipe(group, expect, ask, answer)
 
         first.check(f"set -e\n{create_key}")
         for host in others:
@@ -138,10 +139,10 @@ def test_readme_in_order(new_cluster):
 
 
 def test_own_server_page(new_cluster):
-    *recipe, run_exec, list_peers, create = code_blocks("docs/how-to/own-server.md", 6)
-    expect, *readme_recipe, _ = code_blocks("README.md", 5, start="## Start your own server")
+    *recipe, list_peers, run_exec, create = code_blocks("docs/how-to/own-server.md", 5)
+    expect, *readme_recipe, _ = code_blocks("README.md", 4, start="## Start your own server")
     assert recipe == readme_recipe, "test_readme_in_order runs these blocks"
-    ask, _, _ = recipe
+    ask, _ = recipe
 
     with etcd_group(new_cluster) as group:
         hosts = [group.launch() for _ in range(3)]
@@ -150,15 +151,15 @@ def test_own_server_page(new_cluster):
             host.write("/var/lib/bin/my-server", '#!/bin/sh\ntouch /var/lib/my-server/data\necho "$@"\n', 0o755)
         start(hosts, expect, "agent")
 
-        command, shown = list_peers.removeprefix("$ ").splitlines()
-        (listed,) = {host.check(command).strip() for host in hosts}
-        assert sorted(listed.split(",")) == sorted(shown.split(","))
-
         with ThreadPoolExecutor() as pool:
             lines = pool.map(lambda host: host.check(f"PATH=$PATH:/var/lib/bin\n{run_exec}"), hosts)
         ids, creates, peers = zip(*(itemgetter(1, 2, 4)(line.split()) for line in lines), strict=True)
         assert sorted(ids) == ["1", "2", "3"]
         assert sorted(creates) == ["--create=false", "--create=false", "--create=true"]
+
+        command, shown = list_peers.removeprefix("$ ").splitlines()
+        (listed,) = {host.check(command).strip() for host in hosts}
+        assert sorted(listed.split(",")) == sorted(shown.split(","))
         assert set(peers) == {listed.replace(":9000", "")}
 
         assert "--i-will-lose-data" in hosts[0].run(f"{create.strip()} --yes").text

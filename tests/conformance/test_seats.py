@@ -27,7 +27,6 @@ class Deployment:
         # The hosts in seat order, including one that is gone and has no successor.
         self.seats = []
         self.ordinals = {}
-        self.agent_flags = ""
         self.writer = self.identity = None
 
     def launch(self):
@@ -37,11 +36,11 @@ class Deployment:
 
         host = self.group.launch()
         host.check("rm -r /etc/chronik-agent")
-        host.commands = {"agent": agent + self.agent_flags, "server": server}
+        host.commands = {"agent": agent, "server": server}
         return host
 
     def form(self):
-        """Starts three hosts out of order: a server before its agent, and one host late. Returns the first to ask."""
+        """Starts three hosts out of order: a server before its agent, and one host late. Returns the creator."""
         first, second, third = (self.launch() for _ in range(3))
         third.start("server")
         second.start("agent")
@@ -50,14 +49,14 @@ class Deployment:
         assert not has_seat(third)
 
         first.start("agent")
-        eventually(lambda: third.path(self.kind.data_dir).exists() and any(third.path(self.kind.data_dir).iterdir()))
+        eventually(lambda: "has not asked for its peers" in status(first))
         first.start()
         second.start()
 
         self.read_seats()
         self.connect()
         self.settle()
-        return third
+        return self.seats[0]
 
     def read_seats(self):
         hosts = {host.name: host for host in self.cluster.hosts}
@@ -73,7 +72,7 @@ class Deployment:
         eventually(self.check_seats)
         self.wait_for_servers()
 
-    def check_seats(self):
+    def check_seats(self, has_servers=True):
         expected = [
             (seat, host.name, host.ip, "alive" if host.alive else "gone") for seat, host in enumerate(self.seats, 1)
         ]
@@ -81,9 +80,11 @@ class Deployment:
             answer = peers(host)
             assert [(it["seat"], it["name"], it["host"], it["status"]) for it in answer["peers"]] == expected, host
             assert answer["seat"] == self.seats.index(host) + 1
-            assert not answer["create"] or self.cluster.name == "minio", "a host may create a second cluster"
-            health = "healthy" if self.holders() == self.seats else "degraded"
-            assert host.health() == health, host.run("chronik-agent status").text
+            if has_servers:
+                assert not answer["create"], "a host may create a second cluster"
+                assert [it["has_data"] for it in answer["peers"]] == [it.alive for it in self.seats], host
+                health = "healthy" if self.holders() == self.seats else "degraded"
+                assert host.health() == health, status(host)
             for peer in answer["peers"]:
                 assert self.ordinals.setdefault(peer["ordinal"], peer["name"]) == peer["name"], "an ordinal was reused"
 
@@ -130,6 +131,10 @@ def deploy(new_cluster):
 
 def peers(host):
     return host.api("/v1/peers?look=true")
+
+
+def status(host):
+    return " ".join(host.run("chronik-agent status").text.split())
 
 
 def has_seat(host):
@@ -180,7 +185,7 @@ def test_lost_disk_and_power_cut_make_no_second_cluster(deploy, record_property,
     creator.lose_disk()
     for host in deployment.seats:
         host.start("agent")
-    eventually(deployment.check_seats)
+    eventually(lambda: deployment.check_seats(has_servers=False))
     consistently(lambda: not is_serving(deployment.kind, creator), 10)
 
     for host in deployment.seats:
@@ -217,13 +222,12 @@ def test_refresh_launching_first_and_then_terminating_first(deploy, record_prope
 @pytest.mark.parametrize("server", SERVERS)
 def test_replaced_host_returns_to_another_seat(deploy, record_property, server):
     deployment = deploy(server)
-    # Without this flag, a stopped host keeps its seat for ten minutes.
-    deployment.agent_flags = " --replace-voters"
     deployment.form()
-    stopped, terminated, _ = deployment.seats
+    stopped, terminated, third = deployment.seats
 
     stopped.kill()
     deployment.hand_over(stopped, deployment.launch().start())
+    eventually(lambda: third.check(f"chronik-agent voters replace {stopped.name} --yes"))
     deployment.settle()
 
     stopped.start()
@@ -233,6 +237,24 @@ def test_replaced_host_returns_to_another_seat(deploy, record_property, server):
     deployment.terminate(terminated)
     deployment.hand_over(terminated, stopped)
     deployment.settle()
+    record_property("writes", deployment.writer.verify())
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("server", ["galera", "minio"])
+def test_volume_moves_to_a_new_host_and_keeps_its_ordinal(deploy, record_property, server):
+    deployment = deploy(server)
+    old = deployment.form()
+    ordinal = peers(old)["ordinal"]
+
+    new = deployment.launch()
+    old.move_data_to(new)
+    deployment.group.terminate(old)
+    deployment.hand_over(old, new.start())
+    deployment.ordinals[ordinal] = new.name
+    deployment.settle()
+
+    assert peers(new)["ordinal"] == ordinal
     record_property("writes", deployment.writer.verify())
 
 
@@ -265,20 +287,22 @@ def test_galera_restarts_only_from_the_newest_data(deploy, record_property):
 @pytest.mark.parametrize("server", ["galera", "vault"])
 def test_creator_that_failed_creates_no_cluster_after_its_replacement(deploy, record_property, server):
     deployment = deploy(server)
-    deployment.agent_flags = " --replace-voters"
-    creator, second, third = (deployment.launch().start("agent") for _ in range(3))
+    for _ in range(3):
+        deployment.launch().start("agent")
     deployment.read_seats()
+    creator, second, third = deployment.seats
 
     command = creator.commands["server"]
     creator.commands["server"] += " --no-such-option"
-    eventually(lambda: creator.start().services["server"].starts > 1)
-    second.start()
-    third.start()
+    for host in deployment.seats:
+        host.start()
+    eventually(lambda: creator.services["server"].starts > 1)
     creator.kill()
     deployment.hand_over(creator, deployment.launch().start())
+    eventually(lambda: second.check(f"chronik-agent voters replace {creator.name} --yes --i-will-lose-data"))
 
     # The creator has reported data, so only an operator can know that it has none.
-    eventually(lambda: "chronik-agent bootstrap create" in " ".join(second.run("chronik-agent status").text.split()))
+    eventually(lambda: "chronik-agent bootstrap create" in status(second))
     second.check("chronik-agent bootstrap create --yes")
     deployment.connect()
     deployment.settle()
@@ -297,13 +321,13 @@ def test_refresh_before_the_first_start(deploy, record_property):
         deployment.launch().start("agent")
     deployment.read_seats()
 
-    # The first successor creates the cluster while the other seats have no server.
+    # The successors wait until the last seat has a server.
     for old in list(deployment.seats):
         new = deployment.launch().start()
         new.wait_for_decision("join")
         deployment.terminate(old, signal.SIGTERM)
         deployment.hand_over(old, new)
-        eventually(deployment.check_seats)
+        eventually(lambda: deployment.check_seats(has_servers=False))
 
     deployment.connect()
     deployment.settle()
@@ -331,12 +355,13 @@ def test_minio_from_released_voters_restarts_after_upgrade_and_replacement(deplo
         host.stop("agent")
         host.install_agent(AGENT)
         eventually(host.start().decision)
-    deployment.settle()
+    eventually(lambda: deployment.check_seats(has_servers=False))
+    deployment.wait_for_servers()
 
     old = deployment.seats[0]
     deployment.terminate(old)
     deployment.hand_over(old, launch(AGENT))
-    eventually(deployment.check_seats)
+    eventually(lambda: deployment.check_seats(has_servers=False))
     for host in deployment.seats:
         assert [it["name"] for it in host.decision()["voters"]] == [it.name for it in deployment.seats]
 

@@ -98,11 +98,11 @@ fn cluster_samples_match_three_agents() {
 #[test]
 fn peer_samples_match_the_creator() {
     let mut samples = Samples::read(&["Peers"]);
-    let [first, _second, _third] = start_trio(&[]);
+    let agent = AgentProcess::start(&["--bootstrap-expect", "1"]);
 
-    samples.send_and_compare("GET /v1/peers", &first);
+    samples.send_and_compare("GET /v1/peers", &agent);
 
-    samples.send_and_compare_remaining(&first);
+    samples.send_and_compare_remaining(&agent);
 }
 
 /// Every sample request in the section is sent to a real agent, whose response must match the documented one.

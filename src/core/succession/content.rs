@@ -56,6 +56,8 @@ pub(super) enum LocalData {
 pub(super) struct LocalServer {
     pub(super) data: LocalData,
     pub(super) has_asked: bool,
+    /// True if it has been given its peers before.
+    pub(super) was_answered: bool,
     /// True if it has ever had data of this cluster, or has been started by a launcher.
     pub(super) has_run: bool,
     /// True if its last answer without data told it to create the cluster.

@@ -78,8 +78,9 @@ impl CreatorFacts<'_> {
             };
         }
 
-        // A server that has been answered before may be running without ever reporting, and must be able to restart.
-        let may_have_run = self.seats.creation.creator.is_some() || self.may_have_data();
+        // Servers that make plain requests may run without ever reporting, and must be able to restart.
+        let may_have_run =
+            self.server.was_answered || self.pending_creator().is_some() || self.may_have_data();
         if asker != Asker::Launcher && may_have_run && content != Content::Lost {
             return Verdict::Join;
         }

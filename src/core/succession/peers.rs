@@ -290,6 +290,7 @@ impl Seating<'_> {
         let history = bootstrap.start_history(cluster_id);
         let has_run = history.is_some_and(|history| history.begun);
         let was_told_to_create = history.is_some_and(StartHistory::was_told_to_create);
+        let was_answered = history.is_some_and(StartHistory::has_been_given_peers);
         let is_claimed = bootstrap.claims_data(self.me, cluster_id);
 
         let data = match bootstrap.server_report() {
@@ -303,8 +304,8 @@ impl Seating<'_> {
         };
         LocalServer {
             data,
-            has_asked: self.intent.has_asked
-                || history.is_some_and(StartHistory::has_been_given_peers),
+            has_asked: self.intent.has_asked || was_answered,
+            was_answered,
             has_run,
             was_told_to_create,
         }

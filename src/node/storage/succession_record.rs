@@ -126,30 +126,58 @@ mod tests {
     }
 
     #[test]
-    fn version_1_is_read_and_written_unchanged() {
-        assert_read_and_written_unchanged(include_str!(
+    fn version_1_keeps_every_field() {
+        assert_keeps_every_field(include_str!(
             "../../../tests/golden/state/auxiliary-files/succession-1/succession.json"
         ));
     }
 
     #[test]
-    fn seats_are_read_and_written_unchanged() {
-        assert_read_and_written_unchanged(include_str!(
+    fn seats_of_version_1_keep_every_field() {
+        assert_keeps_every_field(include_str!(
             "../../../tests/golden/state/auxiliary-files/succession-1-seats/succession.json"
         ));
     }
 
-    fn assert_read_and_written_unchanged(golden: &str) {
+    #[test]
+    fn seats_of_version_2_are_read_and_written_unchanged() {
+        assert_eq!(rewritten(SEATS_2), SEATS_2.trim_end());
+    }
+
+    #[test]
+    fn seats_of_a_later_release_are_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        let later = SEATS_2.replace(r#""seats_version": 2"#, r#""seats_version": 3"#);
+        std::fs::write(SUCCESSION.path(dir.path()), later).unwrap();
+
+        let error = load(dir.path()).unwrap_err();
+
+        assert!(error.to_string().contains("version 3"), "{error}");
+    }
+
+    const SEATS_2: &str = include_str!(
+        "../../../tests/golden/state/auxiliary-files/succession-1-seats-2/succession.json"
+    );
+
+    /// Asserts that the only additions are the version of the seats, and their unknown contents.
+    fn assert_keeps_every_field(golden: &str) {
+        let compact = |text: &str| String::from_iter(text.split_whitespace());
+
+        let written = compact(&rewritten(golden))
+            .replace(r#""seats_version":2,"#, "")
+            .replace(r#","content":"unknown","former":null"#, "");
+
+        assert_eq!(written, compact(golden));
+    }
+
+    fn rewritten(golden: &str) -> String {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(SUCCESSION.path(dir.path()), golden).unwrap();
-
         let record = load(dir.path()).unwrap().unwrap();
 
         let empty_dir = tempfile::tempdir().unwrap();
         save(empty_dir.path(), record).unwrap();
-
-        let written = std::fs::read_to_string(SUCCESSION.path(empty_dir.path())).unwrap();
-        assert_eq!(written, golden.trim_end());
+        std::fs::read_to_string(SUCCESSION.path(empty_dir.path())).unwrap()
     }
 
     /// A damaged file may have held a vote, so it must not count as absent.

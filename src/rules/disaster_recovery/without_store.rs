@@ -36,7 +36,7 @@ pub fn direct_launcher(
     by: &Author,
     now: Instant,
 ) -> Option<Task> {
-    // `initial_config()` is bootstrap's status. An agent that knows no cluster has no task for the launcher.
+    // An agent that knows no cluster has no task for the launcher.
     let cluster = machine.bootstrap_status().cluster.clone()?;
     let staged = launcher
         .staged

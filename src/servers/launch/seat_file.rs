@@ -74,3 +74,33 @@ fn parse(bytes: &[u8]) -> io::Result<DataIdentity> {
     }
     Ok(stored.identity)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GOLDEN: &str =
+        include_str!("../../../tests/golden/state/auxiliary-files/seat-1/.chronik-seat.json");
+
+    #[test]
+    fn version_1_is_read_and_written_unchanged() {
+        let dir = tempfile::tempdir().unwrap();
+        assert_eq!(read(dir.path()).unwrap(), None);
+
+        write(dir.path(), parse(GOLDEN.as_bytes()).unwrap()).unwrap();
+
+        assert_eq!(
+            fs::read_to_string(dir.path().join(SEAT_FILE)).unwrap(),
+            GOLDEN
+        );
+        assert_eq!(read(dir.path()).unwrap().unwrap().ordinal, 4);
+    }
+
+    #[test]
+    fn damaged_or_later_file_is_an_error_with_a_fix() {
+        let error = |text: &str| parse(text.as_bytes()).unwrap_err().to_string();
+
+        assert!(error("").contains("restore the file"));
+        assert!(error(&GOLDEN.replace(":1,", ":2,")).contains("it has version 2"));
+    }
+}

@@ -15,13 +15,30 @@ use crate::{
 };
 
 /// The files of the rules that find the problems of agents, services and the agents' own voters.
-const SOURCES: [&str; 3] = ["agent_voters.rs", "host_problems.rs", "service_problems.rs"];
+const SOURCES: [&str; 4] = [
+    "agent_voters.rs",
+    "host_problems.rs",
+    "seat_data.rs",
+    "service_problems.rs",
+];
 
 /// The code of each problem in those files, with the test in which its fix ends it.
-const TESTS: [(&str, &str); 16] = [
+const TESTS: [(&str, &str); 19] = [
     (
         "BelowTarget",
         "test_interrupted_replacement_is_finished_by_hand",
+    ),
+    (
+        "CopiesMissing",
+        "joining_server_is_no_copy_until_it_reports_later",
+    ),
+    (
+        "DataRefused",
+        "data_of_another_cluster_is_refused_until_it_is_moved_aside",
+    ),
+    (
+        "NoCopy",
+        "loss_of_all_data_is_a_failure_until_an_operator_creates_again",
     ),
     (
         "CreatorMissing",

@@ -60,4 +60,4 @@ class Server(Example):
         voters = {it["node_id"] for it in servers if it["voter"]}
         assert len(voters) == len(servers) == self.cluster.size, servers
         for host in hosts:
-            assert host.path(f"{self.data_dir}/member").read_text().strip() in voters, f"{host}: {servers}"
+            assert host.path(f"{self.data_dir}/seat/member").read_text().strip() in voters, f"{host}: {servers}"

@@ -105,6 +105,21 @@ fn lowest_of_three_seats_that_ask_together_creates_the_cluster() {
     }
 }
 
+/// All three seats propose their own contents at the same moment.
+#[test]
+fn creator_is_chosen_despite_slow_disks() {
+    for seed in 0..seed_count::scaled(64) {
+        let mut group = default_group(seed);
+        group.slow_down_disks(Duration::from_millis(600));
+
+        assert_eq!(
+            creators_among(&mut group, &FOUNDERS).len(),
+            1,
+            "seed {seed}"
+        );
+    }
+}
+
 #[test]
 fn nobody_creates_while_a_seat_has_not_spoken() {
     let [first, second, silent] = FOUNDERS;
