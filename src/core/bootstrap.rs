@@ -835,6 +835,11 @@ impl Bootstrap {
     /// Records that the local server has been given its peers, and may start with them at any time.
     pub(crate) fn record_peers_given(&mut self, cluster_id: ClusterId, create: bool, now: Instant) {
         let has_data = self.claims_data(self.paxos.me(), cluster_id);
+        // The record would make data that nothing identifies count as this cluster's.
+        if self.inputs.server_holds_data() && !has_data {
+            return;
+        }
+
         let before = self.start_history(cluster_id).cloned();
         self.paxos.update_start_history(cluster_id, |history| {
             history.record_peers_given(create, has_data)

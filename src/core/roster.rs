@@ -13,7 +13,7 @@ use crate::{
     membership::Membership,
     mode::VoterSource,
     node::{Endpoints, NodeId},
-    succession::{DataProblem, Departure, Obstacle, Succession, SuccessionView},
+    succession::{DataProblem, Departure, Obstacle, RefusalKind, Succession, SuccessionView},
 };
 
 /// The voters, whose list that is, and what is known about their data and about changes to the list.
@@ -48,7 +48,7 @@ pub struct Roster {
     /// Set if servers wait for their cluster, or if a seat lacks its data.
     pub data_problem: Option<DataProblem>,
     /// The names of the hosts whose servers have presented data that may not start there.
-    pub refused_data: Vec<String>,
+    pub refused_data: Vec<(String, RefusalKind)>,
     /// The names of the members that count a restarted list, which this agent cannot verify.
     pub rivals: Vec<String>,
     /// The voters whose seats are full.

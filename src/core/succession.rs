@@ -75,7 +75,7 @@ pub use self::{
     data_problem::DataProblem,
     departures::{has_quorum_after_retirements, is_retirement_known},
     evidence::{Consequence, Departure, digest},
-    heirs::DataIdentity,
+    heirs::{DataIdentity, Refusal, RefusalKind},
     intent::{Participation, SuccessionRequest},
     inventory::{Inventory, InventoryRequest},
     notes::Obstacle,
@@ -403,7 +403,7 @@ impl Succession {
                 && self.intent.server.waits_until.is_some()
                 && !seating.seats.creation.may_have_data,
             has_empty_server: has_only_asked && claim == Ok(None) && !is_voter && lacks_voter,
-            has_refused_data: claim.is_err(),
+            refusal: claim.as_ref().err().and_then(Refusal::kind),
             heir_of: claim.ok().flatten().filter(|_ordinal| !is_voter),
             gone: self.departures.gone.clone(),
             keeps_voters: lacks_voter && is_voter && self.intent.replace_after.is_none(),

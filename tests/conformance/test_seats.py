@@ -14,8 +14,8 @@ SERVERS = ["galera", "minio", "vault"]
 MINIO_FROM_VOTERS = r"""
 until voters=$(curl -fsS localhost:7947/v1/bootstrap | jq -r '.voters[]? | .addr // .name' | cut -d: -f1 | grep .)
 do sleep 1; done
-mkdir -p /var/lib/minio/drive
-exec minio server $(printf 'http://%s:9000/var/lib/minio/drive ' $voters)
+mkdir -p /var/lib/minio/data/drive
+exec minio server $(printf 'http://%s:9000/var/lib/minio/data/drive ' $voters)
 """
 
 

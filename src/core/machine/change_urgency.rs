@@ -22,10 +22,11 @@ const UNREAD_TAGS: [ReservedTag; 5] = [
     ReservedTag::Events,
 ];
 /// The reserved tags by which any member can affect what is known about the voters.
-const VOTER_TAGS: [ReservedTag; 3] = [
+const VOTER_TAGS: [ReservedTag; 4] = [
     ReservedTag::Held,
     ReservedTag::Succession,
     ReservedTag::Terminated,
+    ReservedTag::VoterNotes,
 ];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -25,7 +25,7 @@ impl Machine {
     pub fn ask_for_peers(&mut self, asker: Asker, now: Instant) -> Result<Peers, NoPeers> {
         let view = surroundings!(self).view_for_server(&self.voters.succession)?;
         let answer = self.voters.succession.peers(asker, &view, now);
-        if asker == Asker::Observer {
+        if asker == Asker::Observer || view.is_listed_by_server {
             return answer;
         }
 
@@ -54,8 +54,11 @@ impl Machine {
             .present(identity.filter(|_identity| has_data), now);
         self.refresh_tracker.mark_outdated();
 
-        if let Some(view) = surroundings!(self).view(&self.voters.succession) {
-            self.voters.succession.check_presented(&view, now)?;
+        // An identity belongs to a cluster with seats. A report of its data would have the agents wait for an adoption.
+        match surroundings!(self).view(&self.voters.succession) {
+            Some(view) => self.voters.succession.check_presented(&view, now)?,
+            None if has_data && identity.is_some() => return Err(NoPeers::NoCluster),
+            None => {}
         }
         if !has_data || !self.bootstrap.is_about_to_create() {
             return Ok(());

@@ -36,14 +36,21 @@ impl Seating<'_> {
             return self.missing_copies();
         }
         if facts.server.has_any_data() {
-            return Some(DataProblem::Unseated(self.name_of(self.me)));
+            return self
+                .claim(now)
+                .is_ok()
+                .then(|| DataProblem::Unseated(self.name_of(self.me)));
         }
 
         let has_had_creator = self.seats.creation.creator.is_some();
         let has_had_data = self.seats.entries.iter().any(Seat::has_had_data)
             || self.view.bootstrap.has_report_about(self.view.cluster.id);
         match facts.obstacle() {
-            Verdict::AwaitData(host) => Some(DataProblem::Unseated(self.name_of(host))),
+            Verdict::AwaitData(host) => {
+                let member = self.view.membership.members.get(&host);
+                let is_refused = member.is_some_and(|it| Notes::of(it).refusal.is_some());
+                (!is_refused).then(|| DataProblem::Unseated(self.name_of(host)))
+            }
             // The server has said that its cluster runs, although it reports no data.
             _ if self.view.cluster.established && !has_had_data => None,
             Verdict::AwaitCreator(host) if self.policy.is_live(&host) => {
@@ -78,9 +85,11 @@ impl Seating<'_> {
 
     fn missing_copies(&self) -> Option<DataProblem> {
         let policy = &self.policy;
-        let holders = self.seats.occupied().map(|seat| seat.holder);
-        let empty = holders.filter(|id| policy.is_live(id) && !policy.is_full(id));
-        let empty = Vec::from_iter(empty.map(|id| self.name_of(id)));
+        // Refused data is a problem of its own.
+        let empty = policy
+            .live_voters()
+            .filter(|voter| !policy.is_full(&voter.id) && Notes::of(voter).refusal.is_none());
+        let empty = Vec::from_iter(empty.map(|voter| voter.name.to_string()));
         if empty.is_empty() {
             return None;
         }

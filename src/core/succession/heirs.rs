@@ -13,7 +13,7 @@ use super::{
     departures::{is_listed_as_running, proof_of_departure, was_at},
     evidence::Departure,
     notes::Notes,
-    peers::{NoPeers, Seating},
+    peers::Seating,
     policy::{Policy, seeks_vote},
     seats::{Heir, Seat},
 };
@@ -33,7 +33,57 @@ pub struct DataIdentity {
     pub ordinal: u32,
 }
 
-/// An identity that the local server has presented, and that this host's seat does not have.
+/// Why the data that a server presents may not start on this host.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Refusal {
+    #[error(
+        "the server's data belongs to cluster {presented}, but the agents' cluster is {known}: mount \
+         the right volume, or see \"If agents lose their state\" in own-server.md"
+    )]
+    OtherCluster {
+        presented: ClusterId,
+        known: ClusterId,
+    },
+    #[error(
+        "the server's data is that of member {ordinal}, which may still run on {holder}: if the data \
+         has moved, stop that host"
+    )]
+    HolderMayRun { ordinal: u32, holder: String },
+    #[error(
+        "the server's data is a copy of member {ordinal}, which {holder} holds: mount the right \
+         volume, move the copy aside, or replace {holder} first"
+    )]
+    Copy { ordinal: u32, holder: String },
+    #[error(
+        "the server's data is that of member {0}, which has been replaced: move the data aside, and \
+         the server joins as a new member"
+    )]
+    Replaced(u32),
+    #[error("no known seat has the data of member {0}, and most voters are out of reach")]
+    Unknown(u32),
+}
+
+/// The kind of a [`Refusal`], which other agents learn.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RefusalKind {
+    OtherCluster,
+    InUse,
+    Replaced,
+}
+
+impl Refusal {
+    /// Returns `None` for a refusal that says nothing about the data.
+    pub(super) fn kind(&self) -> Option<RefusalKind> {
+        match self {
+            Self::OtherCluster { .. } => Some(RefusalKind::OtherCluster),
+            Self::HolderMayRun { .. } | Self::Copy { .. } => Some(RefusalKind::InUse),
+            Self::Replaced(_) => Some(RefusalKind::Replaced),
+            Self::Unknown(_) => None,
+        }
+    }
+}
+
+/// The identity that came with the local server's last report of data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Presented {
     #[serde(flatten)]
@@ -93,7 +143,7 @@ impl Policy<'_> {
             self.is_full(&host.id)
                 && seeks_vote(host)
                 && ReservedTag::Held.of(&host.tags).is_none()
-                && !Notes::of(host).has_refused_data
+                && Notes::of(host).refusal.is_none()
         });
         Some(host?.id)
     }
@@ -150,25 +200,30 @@ impl Policy<'_> {
 }
 
 impl Seating<'_> {
-    /// Returns the ordinal of the local data, if this host may take that data's seat and does not have it yet. Data whose
-    /// seat has been filled again joins as a new member.
+    /// Returns the ordinal of the local data, if this host may take that data's seat and does not have it yet.
     ///
     /// # Errors
-    /// Fails if the data belongs to another cluster, or if its member may still run elsewhere.
-    pub(super) fn claim(&self, now: Instant) -> Result<Option<u32>, NoPeers> {
-        let policy = &self.policy;
-        let Some((seat, ordinal)) = self.home_of_local_data()? else {
+    /// Fails if the data belongs to another cluster, if its member may still run elsewhere, or if later data has filled
+    /// its seat.
+    pub(super) fn claim(&self, now: Instant) -> Result<Option<u32>, Refusal> {
+        let Some(ordinal) = self.ordinal_of_local_data()? else {
             return Ok(None);
+        };
+        let Some(seat) = self.seats.home_of(ordinal) else {
+            return self.claim_without_seat(ordinal);
         };
         if seat.holder == self.me {
             return Ok((seat.is_vacant || seat.ordinal != ordinal).then_some(ordinal));
         }
 
+        let policy = &self.policy;
         let has_holder = seat.ordinal == ordinal
             && (seat.is_reserved() || (!seat.is_vacant && seat.content != Content::Lost));
+        if !has_holder && policy.is_open_to(seat, ordinal) {
+            return Ok(Some(ordinal));
+        }
         if !has_holder {
-            let is_open = policy.is_open_to(seat, ordinal);
-            return Ok(is_open.then_some(ordinal));
+            return self.claim_without_seat(ordinal);
         }
 
         let holder = self.name_of(seat.holder);
@@ -176,22 +231,44 @@ impl Seating<'_> {
         if !policy.is_live(&seat.holder) && self.has_stopped(seat, is_copy, now) {
             Ok(Some(ordinal))
         } else if is_copy {
-            Err(NoPeers::DataInUse { ordinal, holder })
+            Err(Refusal::Copy { ordinal, holder })
         } else {
-            Err(NoPeers::HolderMayRun { ordinal, holder })
+            Err(Refusal::HolderMayRun { ordinal, holder })
+        }
+    }
+
+    /// Data of a member that has been replaced starts again only if it is all that is left.
+    fn claim_without_seat(&self, ordinal: u32) -> Result<Option<u32>, Refusal> {
+        let policy = &self.policy;
+        let creation = self.seats.creation;
+        let is_other_full = |seat: &Seat| {
+            seat.holder != self.me
+                && (seat.is_reserved() || (!seat.is_vacant && policy.is_full(&seat.holder)))
+        };
+        let is_given_up = creation.is_forced && !self.seats.entries.iter().any(Seat::has_had_data);
+
+        if !policy.has_live_majority() {
+            Err(Refusal::Unknown(ordinal))
+        } else if is_given_up || self.seats.entries.iter().any(is_other_full) {
+            Err(Refusal::Replaced(ordinal))
+        } else {
+            Ok(self.seats.entry_of(self.me).map(|_seat| ordinal))
         }
     }
 
     /// Returns true if the holder of the presented data is still alive well after the server has presented it.
     pub(super) fn proves_copy(&self, presented_at: Instant, now: Instant) -> bool {
-        let Ok(Some((seat, _))) = self.home_of_local_data() else {
+        let Err(Refusal::HolderMayRun { ordinal, .. }) = self.claim(now) else {
             return false;
         };
 
-        let holder = self.view.membership.members.get(&seat.holder);
+        let members = &self.view.membership.members;
+        let holder = self
+            .seats
+            .home_of(ordinal)
+            .and_then(|seat| members.get(&seat.holder));
         now >= presented_at + MOVE_TIME
             && holder.is_some_and(|holder| holder.status == MemberStatus::Alive)
-            && self.claim(now).is_err()
     }
 
     /// Returns true if this host has the address at which the holder of `seat` last ran.
@@ -201,32 +278,30 @@ impl Seating<'_> {
         me.is_some_and(|me| was_at(seat.holder, seat.ip, me.addr, membership))
     }
 
-    fn home_of_local_data(&self) -> Result<Option<(&Seat, u32)>, NoPeers> {
-        let cluster_id = self.view.cluster.id;
-        let mut seats = self.seats.entries.iter();
+    fn ordinal_of_local_data(&self) -> Result<Option<u32>, Refusal> {
+        let known = self.view.cluster.id;
 
-        let Some(Presented { identity, .. }) = self.presented else {
-            let is_own_server = |seat: &&Seat| {
-                seat.holder != self.me
-                    && self
-                        .view
-                        .bootstrap
-                        .current_agent_of(seat.holder, cluster_id)
-                        == self.me
-            };
-            let has_seat = self.seats.entry_of(self.me).is_some();
-            let seat = seats.find(is_own_server).filter(|_seat| !has_seat);
-            return Ok(seat.map(|seat| (seat, seat.ordinal)));
-        };
-
-        if identity.cluster_id != cluster_id {
-            return Err(NoPeers::OtherCluster {
-                presented: identity.cluster_id,
-                known: cluster_id,
-            });
+        match self.presented.map(|presented| presented.identity) {
+            Some(DataIdentity {
+                cluster_id,
+                ordinal,
+            }) if cluster_id == known => Ok(Some(ordinal)),
+            Some(DataIdentity { cluster_id, .. }) => Err(Refusal::OtherCluster {
+                presented: cluster_id,
+                known,
+            }),
+            None if self.seats.entry_of(self.me).is_some() => Ok(None),
+            None => {
+                let is_own_server = |holder| {
+                    holder != self.me
+                        && self.view.bootstrap.current_agent_of(holder, known) == self.me
+                };
+                let mut seats = self.seats.entries.iter();
+                Ok(seats
+                    .find(|seat| is_own_server(seat.holder))
+                    .map(|seat| seat.ordinal))
+            }
         }
-        let seat = seats.find(|seat| seat.is_home_of(identity.ordinal));
-        Ok(seat.map(|seat| (seat, identity.ordinal)))
     }
 
     /// Returns true if nothing suggests that the server of `seat`, whose agent is down, still runs.

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::evidence::Departure;
+use super::{evidence::Departure, heirs::RefusalKind};
 use crate::{
     membership::{Member, ReservedTag},
     node::NodeId,
@@ -17,6 +17,12 @@ const DEPARTURE_WORDS: [(Departure, &str); 6] = [
     (Departure::Retired, "retired"),
     (Departure::Namesake, "namesake"),
     (Departure::Unlisted, "unlisted"),
+];
+
+const REFUSAL_WORDS: [(RefusalKind, &str); 3] = [
+    (RefusalKind::OtherCluster, "other_cluster"),
+    (RefusalKind::InUse, "in_use"),
+    (RefusalKind::Replaced, "replaced"),
 ];
 
 /// The reason why no new voter list can be started.
@@ -45,8 +51,8 @@ pub(super) struct Notes {
     pub(super) awaits_creator: bool,
     /// The ordinal of the data that this host has, while it waits for that data's seat.
     pub(super) heir_of: Option<u32>,
-    /// True if this host's server has presented data that may not start here.
-    pub(super) has_refused_data: bool,
+    /// Set if this host's server has presented data that may not start here.
+    pub(super) refusal: Option<RefusalKind>,
     /// The voters that this voter takes for permanently gone.
     pub(super) gone: BTreeMap<NodeId, Departure>,
     /// True if a voter is missing, and this one runs with `--replace-failed never`.
@@ -82,8 +88,11 @@ impl Notes {
             words.push("awaits_creator".to_owned());
         }
         words.extend(self.heir_of.map(|ordinal| format!("heir_of={ordinal}")));
-        if self.has_refused_data {
-            words.push("refused_data".to_owned());
+        if let Some((_, word)) = REFUSAL_WORDS
+            .iter()
+            .find(|(it, _)| Some(*it) == self.refusal)
+        {
+            words.push(format!("refused={word}"));
         }
         if self.keeps_voters {
             words.push("keeps_voters".to_owned());
@@ -117,7 +126,10 @@ impl Notes {
                 "started" => notes.has_polled = true,
                 "awaits_creator" => notes.awaits_creator = true,
                 "heir_of" => notes.heir_of = value.parse().ok(),
-                "refused_data" => notes.has_refused_data = true,
+                "refused" => {
+                    let refusal = REFUSAL_WORDS.iter().find(|(_, it)| *it == value);
+                    notes.refusal = refusal.map(|(kind, _)| *kind);
+                }
                 "keeps_voters" => notes.keeps_voters = true,
                 "retiring" => notes.is_retiring = true,
                 "awaits_listing" => notes.awaits_listing = true,
@@ -171,7 +183,7 @@ mod tests {
             format!("unlisted={id} awaits_listing"),
             format!("unlisted_member={id}"),
             "silent_host=aws:i-1".to_owned(),
-            "started awaits_creator heir_of=7 refused_data".to_owned(),
+            "started awaits_creator heir_of=7 refused=in_use".to_owned(),
             "empty_server".to_owned(),
             "voters_may_return".to_owned(),
             "hosts_changed".to_owned(),

@@ -7,7 +7,7 @@ use super::{
     creator::{Asker, CreatorFacts, Verdict},
     departures::proof_of_departure,
     evidence::Consequence,
-    heirs::Presented,
+    heirs::{Presented, Refusal, RefusalKind},
     intent::ServerIntent,
     notes::Notes,
     policy::Policy,
@@ -84,24 +84,8 @@ pub enum NoPeers {
         "this server is empty, and no seat has data for it to copy: see `chronik-agent status`"
     )]
     NoData,
-    #[error(
-        "the server's data belongs to cluster {presented}, but the agents' cluster is {known}: mount \
-         the right volume, or see \"If agents lose their state\" in own-server.md"
-    )]
-    OtherCluster {
-        presented: ClusterId,
-        known: ClusterId,
-    },
-    #[error(
-        "the server's data is that of member {ordinal}, which may still run on {holder}: if the data \
-         has moved, stop that host"
-    )]
-    HolderMayRun { ordinal: u32, holder: String },
-    #[error(
-        "the server's data is a copy of member {ordinal}, which {holder} holds: move the copy aside, \
-         or replace {holder} first"
-    )]
-    DataInUse { ordinal: u32, holder: String },
+    #[error(transparent)]
+    Refused(#[from] Refusal),
     #[error("most voters are out of reach: see `chronik-agent status`")]
     NoQuorum,
     #[error(
@@ -120,9 +104,10 @@ impl NoPeers {
         matches!(
             self,
             Self::ListedByServer
-                | Self::OtherCluster { .. }
-                | Self::DataInUse { .. }
                 | Self::NoLongerCreator
+                | Self::Refused(
+                    Refusal::OtherCluster { .. } | Refusal::Copy { .. } | Refusal::Replaced(_)
+                )
         )
     }
 }
@@ -258,7 +243,8 @@ impl Seating<'_> {
         let has_unseated_data = |host: &&Member| {
             let has_data =
                 host.bootstrap.attestation == Attestation::HoldsData || policy.is_full(&host.id);
-            host.id != self.me && (has_data || Notes::of(host).has_refused_data)
+            let refusal = Notes::of(host).refusal;
+            host.id != self.me && refusal.map_or(has_data, |kind| kind != RefusalKind::Replaced)
         };
         let unseated_data = match full_voter {
             Some(_) => None,

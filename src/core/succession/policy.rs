@@ -264,7 +264,7 @@ impl Policy<'_> {
                 && self.may_join(host.id)
                 && !silent.contains(&host.id)
                 && ReservedTag::Held.of(&host.tags).is_none()
-                && !Notes::of(host).has_refused_data;
+                && Notes::of(host).refusal.is_none();
             if is_waiting && voters.len() < self.target_size {
                 voters.insert(host.id);
             }
@@ -285,7 +285,9 @@ impl Policy<'_> {
             Some(Content::Full) => true,
             Some(Content::Lost) => false,
             Some(Content::Unknown | Content::Empty) | None => {
+                let is_refused = |member| Notes::of(member).refusal.is_some();
                 self.bootstrap.claims_data(*id, self.cluster_id)
+                    && !self.membership.members.get(id).is_some_and(is_refused)
             }
         }
     }

@@ -56,7 +56,7 @@ pub(super) struct Seat {
     #[cbor(default)]
     #[serde(default)]
     pub(super) content: Content,
-    /// The ordinal of the last data that has left this seat.
+    /// The ordinal of the last data that has left this seat, until the seat is full again.
     #[n(5)]
     pub(super) former: Option<u32>,
 }
@@ -150,11 +150,6 @@ impl Seat {
 
     pub(super) fn has_had_data(&self) -> bool {
         self.has_used_ordinal() || self.former.is_some()
-    }
-
-    /// Returns true if the data with this `ordinal` is, or last was, in this seat.
-    pub(super) fn is_home_of(&self, ordinal: u32) -> bool {
-        self.ordinal == ordinal || self.former == Some(ordinal)
     }
 
     fn has_used_ordinal(&self) -> bool {
@@ -258,6 +253,11 @@ impl Seats {
         self.occupied().find(|seat| seat.holder == id)
     }
 
+    /// Returns the seat in which the data with this `ordinal` is, or last was.
+    pub(super) fn home_of(&self, ordinal: u32) -> Option<&Seat> {
+        self.entries.get(self.position_of_data(ordinal)?)
+    }
+
     pub(super) fn entry_mut(&mut self, id: NodeId) -> Option<&mut Seat> {
         let position = self.position_of(id)?;
         self.entries.get_mut(position)
@@ -274,13 +274,11 @@ impl Seats {
     /// Gives the voter `id` the `ordinal` and the seat of the data that it has presented. The holder of that seat gets
     /// the one that `id` leaves.
     pub(super) fn give_back(&mut self, id: NodeId, ordinal: u32) {
-        let home = self
-            .entries
-            .iter()
-            .position(|seat| seat.is_home_of(ordinal));
-        let Some((own, home)) = self.position_of(id).zip(home) else {
+        let Some(own) = self.position_of(id) else {
             return;
         };
+        let home = self.position_of_data(ordinal).unwrap_or(own);
+        self.highest_ordinal = self.highest_ordinal.max(ordinal);
 
         if own != home {
             for position in [own, home] {
@@ -297,13 +295,17 @@ impl Seats {
         self.entries[home].receive_data(ordinal);
     }
 
-    /// Makes `id` the creator on an operator's word. Earlier data then has no seat to return to.
+    /// Makes `id` the creator on an operator's word. Earlier data then has no seat to return to, and its ordinals
+    /// are not used again.
     pub(super) fn force_creator(&mut self, id: NodeId) {
         self.creation.creator = Some(id);
         self.creation.is_forced = true;
 
-        for seat in &mut self.entries {
-            seat.former = None;
+        for position in 0..self.entries.len() {
+            if self.entries[position].has_had_data() {
+                self.renumber_at(position);
+                self.entries[position].former = None;
+            }
         }
         if let Some(seat) = self.entry_mut(id) {
             seat.content = Content::Empty;
@@ -328,6 +330,11 @@ impl Seats {
     fn position_of(&self, id: NodeId) -> Option<usize> {
         let mut entries = self.entries.iter();
         entries.position(|seat| seat.holder == id && !seat.is_vacant)
+    }
+
+    fn position_of_data(&self, ordinal: u32) -> Option<usize> {
+        let mut entries = self.entries.iter();
+        entries.position(|seat| seat.ordinal == ordinal || seat.former == Some(ordinal))
     }
 
     fn next_ordinal(&mut self) -> u32 {

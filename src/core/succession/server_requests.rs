@@ -67,7 +67,7 @@ impl Succession {
         now: Instant,
     ) -> Result<(), NoPeers> {
         match self.seating(view) {
-            Some(seating) if self.presented.is_some() => seating.claim(now).map(drop),
+            Some(seating) if self.presented.is_some() => Ok(seating.claim(now).map(drop)?),
             Some(_) | None => Ok(()),
         }
     }
@@ -141,12 +141,6 @@ impl Succession {
             && own.is_some_and(|seat| seat.content == Content::Empty && !seat.has_had_data());
         self.intent.server.order.take_if(|_order| is_empty_creator);
 
-        let seated = own.map(|seat| DataIdentity {
-            cluster_id: view.cluster.id,
-            ordinal: seat.ordinal,
-        });
-        self.presented
-            .take_if(|presented| Some(presented.identity) == seated);
         if let Some(presented) = &mut self.presented {
             presented.is_copy |= is_copy;
         }

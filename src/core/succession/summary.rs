@@ -48,8 +48,8 @@ impl Succession {
             if announced.is_some_and(|theirs| theirs.is_rival_of(list)) {
                 roster.rivals.push(member.name.to_string());
             }
-            if Notes::of(member).has_refused_data {
-                roster.refused_data.push(member.name.to_string());
+            if let Some(kind) = Notes::of(member).refusal {
+                roster.refused_data.push((member.name.to_string(), kind));
             }
         }
     }

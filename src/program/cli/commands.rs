@@ -110,7 +110,7 @@ pub(crate) enum Command {
     Wait(wait::WaitArgs),
     /// Wait for this host's seat, and print the peers of its server
     ///
-    /// Run it before each start of your own server. Exits with code 1 if the data may not start on this host, and with code 3 on timeout.
+    /// Run it before each start of your own server. Exits with code 2 if the data belongs to a member that has been replaced, with code 1 if it is refused for another reason, and with code 3 on timeout.
     Peers(peers::PeersArgs),
     /// Wait for the bootstrap decision, then start the server
     ///

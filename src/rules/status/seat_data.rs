@@ -1,20 +1,40 @@
 //! Advises on the data of servers that start from their seats.
 
-use chronik_core::{problem_code::Code, roster::Roster, succession::DataProblem};
+use chronik_core::{
+    problem_code::Code,
+    roster::Roster,
+    succession::{DataProblem, RefusalKind},
+};
 
 use super::{advice::list, problem::Problem};
 
 pub(super) fn problems(roster: &Roster) -> Vec<Problem> {
-    let mut problems = Vec::from_iter(roster.refused_data.iter().map(|name| refused_data(name)));
+    let mut problems = Vec::from_iter(
+        roster
+            .refused_data
+            .iter()
+            .map(|(name, kind)| refused_data(name, *kind)),
+    );
     problems.extend(roster.data_problem.as_ref().map(describe));
     problems
 }
 
-fn refused_data(name: &str) -> Problem {
-    let message = format!(
-        "the data on {name} belongs to another cluster, or to a member that may still run elsewhere"
-    );
-    let fix = format!("read the reason in the log of the server on {name}");
+fn refused_data(name: &str, kind: RefusalKind) -> Problem {
+    let (owner, fix) = match kind {
+        RefusalKind::OtherCluster => (
+            "another cluster",
+            "mount the right volume; if all agents have lost their state, see \"If agents lose their state\" in own-server.md",
+        ),
+        RefusalKind::InUse => (
+            "a member that may still run on another host",
+            "if the data has moved, stop that host; if it is a copy, move it aside",
+        ),
+        RefusalKind::Replaced => (
+            "a member that has been replaced",
+            "move the data aside, and start the server again",
+        ),
+    };
+    let message = format!("the data on {name} belongs to {owner}");
     Problem::new(Code::DataRefused, Some(name), message).with_fix(fix)
 }
 
@@ -48,7 +68,7 @@ fn describe(problem: &DataProblem) -> Problem {
         }
         DataProblem::Unseated(host) => {
             let message = format!("no seat has data, but the server of {host} has");
-            Problem::new(Code::CopiesMissing, Some(host), message).with_fix("keep that data; its host gets a seat by itself if it runs with --bootstrap-expect, unless the data is refused")
+            Problem::new(Code::CopiesMissing, Some(host), message).with_fix("keep that data; its host gets a seat by itself if it runs with --bootstrap-expect")
         }
         DataProblem::AllLost => {
             let message = "no server has the cluster's data any more";

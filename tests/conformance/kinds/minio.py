@@ -44,7 +44,7 @@ class Server(Example):
     def identity(self, host):
         with self.connection(host) as s3:
             s3.list_buckets()
-        return json.loads(host.path(f"{self.data_dir}/drive/.minio.sys/format.json").read_text())["id"]
+        return json.loads(host.path(f"{self.data_dir}/data/drive/.minio.sys/format.json").read_text())["id"]
 
     def check_members(self, hosts, written):
         # With a host missing, nothing can be healed.
@@ -54,6 +54,6 @@ class Server(Example):
         for host in hosts:
             host.check("curl -fsS -m 10 'localhost:9000/minio/health/cluster?maintenance=true'")
         for host in hosts:
-            bucket = host.path(f"{self.data_dir}/drive/{BUCKET}")
+            bucket = host.path(f"{self.data_dir}/data/drive/{BUCKET}")
             missing = sorted(it for it in written if not os.path.exists(f"{bucket}/{it}/xl.meta"))
             assert not missing, f"the drive of {host} lacks {missing}"

@@ -312,6 +312,7 @@ impl World {
         server.data = LocalData::Present;
         if let Some(seat) = self.chosen.entry_mut(id(host)) {
             seat.content = Content::Full;
+            seat.former = None;
         }
     }
 

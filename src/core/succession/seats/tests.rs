@@ -171,6 +171,7 @@ fn operators_creator_leaves_no_seat_for_earlier_data() {
     seats.force_creator(id(3));
 
     assert_eq!(formers(&seats), [None; 3]);
+    assert_eq!(ordinals(&seats), [4, 5, 6]);
     assert_eq!(seats.entries[2].content, Content::Empty);
     assert_eq!(
         (seats.creation.creator, seats.creation.is_forced),

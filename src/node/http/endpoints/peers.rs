@@ -10,7 +10,7 @@ use axum::{
 };
 use chronik_core::{
     machine::SeatReport,
-    succession::{Asker, CREATOR_ORDER_TIMEOUT, DataIdentity, NoPeers, PeerStatus, Peers},
+    succession::{Asker, CREATOR_ORDER_TIMEOUT, DataIdentity, NoPeers, PeerStatus, Peers, Refusal},
 };
 use tokio::time::{sleep, timeout};
 
@@ -194,6 +194,9 @@ where
 fn explain(api: &Api, reason: &NoPeers) -> Problem {
     let snapshot = api.handle.snapshot();
 
+    if matches!(reason, NoPeers::Refused(Refusal::Replaced(_))) {
+        return Problem::new(StatusCode::GONE, reason.to_string());
+    }
     if reason.is_final() {
         return Problem::conflict(reason);
     }

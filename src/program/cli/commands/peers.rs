@@ -19,6 +19,8 @@ use crate::cli::{
 };
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+const UNIDENTIFIED_DATA: &str = "warning: the directory has files but no .chronik-seat.json, so they count as this host's \
+                                 data of an existing cluster, and no host is told to create one";
 /// The prefix of the server id that the directory gets. Only `exec` reads that id.
 const SERVER_NAME: &str = "server";
 
@@ -33,6 +35,8 @@ pub(crate) struct PeersArgs {
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
     /// Do not count a joining server as a copy of the data yet; run the command again once it is one
+    ///
+    /// Keep an incomplete copy outside the directory, because the next run would report it.
     #[arg(long, requires = "data_dir")]
     report_later: bool,
     /// Print the peers as HOST:PORT,… instead of JSON
@@ -47,11 +51,17 @@ pub(crate) async fn run(args: &PeersArgs, output: &mut Output<'_>) -> Result<Out
     let client = args.at.client()?;
     let mut waiting = WaitProgress::new(args.timeout, output);
 
+    let mut is_unidentified = false;
     let peers = loop {
         let answer = match &args.data_dir {
             Some(dir) => {
                 waiting
-                    .report_during(take_seat(&client, dir, args.report_later))
+                    .report_during(take_seat(
+                        &client,
+                        dir,
+                        args.report_later,
+                        &mut is_unidentified,
+                    ))
                     .await
             }
             None => waiting.report_during(look(&client)).await,
@@ -66,6 +76,18 @@ pub(crate) async fn run(args: &PeersArgs, output: &mut Output<'_>) -> Result<Out
             Err(CliError::Client(error)) if error.is_transient() => {
                 waiting.set_reason(error.to_string())
             }
+            Err(CliError::Client(ClientError::Refused {
+                status: 410,
+                detail,
+                ..
+            })) => {
+                waiting.note(&detail);
+                return Ok(Outcome::NothingMatched);
+            }
+            Err(CliError::Client(ClientError::Refused { status: 405, .. })) => {
+                waiting
+                    .set_reason("the agent is older than this command: upgrade it, or restart it");
+            }
             Err(error) => return Err(error),
         }
 
@@ -77,6 +99,9 @@ pub(crate) async fn run(args: &PeersArgs, output: &mut Output<'_>) -> Result<Out
             .await;
     };
 
+    if is_unidentified {
+        waiting.note(UNIDENTIFIED_DATA);
+    }
     let text = match args.port {
         Some(port) => peers.with_port(port),
         None => serde_json::to_string(&peers).expect("the answer has only plain fields"),
@@ -92,7 +117,13 @@ async fn look(client: &Client) -> Result<Peers, CliError> {
 }
 
 /// Reports what is in `dir` now, because its volume may be mounted at any time, and prepares the server's start.
-async fn take_seat(client: &Client, dir: &Path, report_later: bool) -> Result<Peers, CliError> {
+/// `is_unidentified` is set if there is data without an identity.
+async fn take_seat(
+    client: &Client,
+    dir: &Path,
+    report_later: bool,
+    is_unidentified: &mut bool,
+) -> Result<Peers, CliError> {
     let data = DataDir::generic(None, dir, &[], SERVER_NAME)?;
     let found = data.inspect()?;
     let request = if found.has_state {
@@ -103,6 +134,7 @@ async fn take_seat(client: &Client, dir: &Path, report_later: bool) -> Result<Pe
             ..PeersRequest::default()
         }
     };
+    *is_unidentified = request.has_state && request.ordinal.is_none();
     let peers: Peers = client.post_slow("/v1/peers", &request).await?;
 
     let identity = DataIdentity {

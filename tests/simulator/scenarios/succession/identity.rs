@@ -3,7 +3,7 @@
 use chronik_core::{
     machine::SeatReport,
     membership::ReservedTag,
-    succession::{Asker, DataIdentity, DataProblem, NoPeers, Peers},
+    succession::{Asker, DataIdentity, DataProblem, NoPeers, Peers, Refusal},
 };
 
 use super::{
@@ -11,8 +11,8 @@ use super::{
     defaults::{confirm_termination, list_only_running_hosts},
     group::Group,
     seats::{
-        Data, data_problem, default_group, look, reinstall_agents, report, send, server_report,
-        terminate_and_replace, with_data,
+        Data, data_problem, default_group, look, order_creation, reinstall_agents, report, send,
+        server_report, terminate_and_replace, with_data,
     },
 };
 use crate::world::{HostIndex, servers::REPLACE_AFTER};
@@ -43,7 +43,7 @@ fn moved_volume_outranks_a_successor_until_that_has_data() {
         let answer = start(&mut group, heir, Some(&before));
 
         let expected = if is_refilled {
-            Err(NoPeers::NoSeat(3))
+            Err(Refusal::Replaced(before.ordinal).into())
         } else {
             Ok(place(&before))
         };
@@ -52,21 +52,82 @@ fn moved_volume_outranks_a_successor_until_that_has_data() {
     }
 }
 
+/// Each host gets the volume of the next one, while all are stopped or while their agents run.
 #[test]
-fn swapped_volumes_swap_the_seats() {
-    let [one, other, _] = FOUNDERS;
-    let mut group = with_data(default_group(0));
-    let first = look(&mut group, one).unwrap();
-    let second = look(&mut group, other).unwrap();
+fn rotated_volumes_take_their_seats_along() {
+    for (hosts, is_restarted) in [
+        (&FOUNDERS[..2], false),
+        (&FOUNDERS[..], false),
+        (&FOUNDERS[..], true),
+    ] {
+        let mut group = with_data(default_group(0));
+        let mut volumes = Vec::from_iter(hosts.iter().map(|host| look(&mut group, *host).unwrap()));
+        for (host, volume) in hosts.iter().zip(&volumes) {
+            start(&mut group, *host, Some(volume)).unwrap();
+        }
+        volumes.rotate_left(1);
+        if is_restarted {
+            group.power_off(hosts);
+            hosts.iter().for_each(|host| group.power_on(*host));
+        }
 
-    assert!(start(&mut group, one, Some(&second)).is_err());
-    let on_other = start(&mut group, other, Some(&first)).unwrap();
-    let on_one = start(&mut group, one, Some(&second)).unwrap();
+        for (host, volume) in hosts.iter().zip(&volumes) {
+            let answer = start(&mut group, *host, Some(volume));
+            assert!(answer.is_err() || place(&answer.unwrap()) == place(volume));
+        }
+        for (host, volume) in hosts.iter().zip(&volumes) {
+            assert_eq!(
+                place(&start(&mut group, *host, Some(volume)).unwrap()),
+                place(volume)
+            );
+        }
+    }
+}
+
+#[test]
+fn old_volume_is_refused_on_its_own_host_once_that_has_new_data() {
+    let host = FOUNDERS[0];
+    let mut group = with_data(default_group(0));
+    let old = look(&mut group, host).unwrap();
+    let new = start(&mut group, host, None).unwrap();
+    start(&mut group, host, Some(&new)).unwrap();
+    group.run_for(SECOND);
 
     assert_eq!(
-        (place(&on_other), place(&on_one)),
-        (place(&first), place(&second))
+        start(&mut group, host, Some(&old)),
+        Err(Refusal::Replaced(old.ordinal).into())
     );
+    assert_eq!(
+        place(&start(&mut group, host, Some(&new)).unwrap()),
+        place(&new)
+    );
+}
+
+#[test]
+fn replaced_data_starts_again_if_it_is_all_that_is_left_until_an_operator_gives_it_up() {
+    for is_given_up in [false, true] {
+        let [host, other, _] = FOUNDERS;
+        let mut group = with_data(default_group(0));
+        let old = look(&mut group, host).unwrap();
+        let new = start(&mut group, host, None).unwrap();
+        start(&mut group, host, Some(&new)).unwrap();
+        group.run_for(SECOND);
+        for host in FOUNDERS {
+            ask_once(&mut group, host, None).ok();
+        }
+        group.run_for(10 * SECOND);
+        if is_given_up {
+            order_creation(&mut group, other).unwrap();
+            assert!(start(&mut group, other, None).unwrap().ordinal > new.ordinal);
+        }
+
+        let answer = start(&mut group, host, Some(&old));
+
+        assert_eq!(
+            answer.ok().map(|peers| place(&peers)),
+            (!is_given_up).then(|| place(&old))
+        );
+    }
 }
 
 #[test]
@@ -77,7 +138,10 @@ fn data_of_another_cluster_is_refused_and_blocks_the_creation() {
 
     let answer = start(&mut group, waiting, Some(&foreign));
 
-    assert!(matches!(answer, Err(NoPeers::OtherCluster { .. })));
+    assert!(matches!(
+        answer,
+        Err(NoPeers::Refused(Refusal::OtherCluster { .. }))
+    ));
     for host in FOUNDERS {
         assert!(start(&mut group, host, None).is_err());
     }
@@ -92,7 +156,7 @@ fn copy_of_a_running_member_is_refused_until_that_is_permanently_gone() {
     let copy = group.launch(1)[0];
     assert!(matches!(
         start(&mut group, copy, Some(&before)),
-        Err(NoPeers::DataInUse { .. })
+        Err(NoPeers::Refused(Refusal::Copy { .. }))
     ));
 
     group.power_off(&[holder, copy]);
@@ -100,7 +164,7 @@ fn copy_of_a_running_member_is_refused_until_that_is_permanently_gone() {
     list_only_running_hosts(&mut group);
     assert!(matches!(
         start(&mut group, copy, Some(&before)),
-        Err(NoPeers::DataInUse { .. })
+        Err(NoPeers::Refused(Refusal::Copy { .. }))
     ));
 
     group.terminate(&[holder]);
@@ -121,7 +185,7 @@ fn moved_volume_waits_while_the_cloud_lists_its_host_as_running() {
     group.run_for(20 * SECOND);
     assert!(matches!(
         start(&mut group, heir, Some(&before)),
-        Err(NoPeers::HolderMayRun { .. })
+        Err(NoPeers::Refused(Refusal::HolderMayRun { .. }))
     ));
 
     list_only_running_hosts(&mut group);

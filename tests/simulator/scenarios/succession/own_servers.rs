@@ -9,7 +9,7 @@ use chronik_core::{
     bootstrap::ServerReport,
     machine::SeatReport,
     membership::ReservedTag,
-    succession::{Asker, DataIdentity, DataProblem, NoPeers, Peers, digest},
+    succession::{Asker, DataIdentity, DataProblem, NoPeers, Peers, Refusal, digest},
 };
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 
@@ -351,7 +351,15 @@ impl Run {
                 Data::Absent
             };
             let report = self.report(host, data, disk);
-            send(&mut self.group, host, report)?;
+            let sent = send(&mut self.group, host, report);
+            if let (Err(NoPeers::Refused(Refusal::Replaced(ordinal))), Some(disk)) = (&sent, disk) {
+                if self.last_data[&disk.seat] == *ordinal {
+                    self.fail(&format!("the latest data of seat {} is refused", disk.seat));
+                }
+                self.note(format!("{host} moves its data aside"));
+                *self.server(host) = Server::default();
+            }
+            sent?;
         }
 
         let asker = if is_plain {
@@ -364,7 +372,9 @@ impl Run {
         let place = place_of(&answer);
 
         if let Some(disk) = disk {
-            if place != disk && self.last_data[&disk.seat] == disk.identity.ordinal {
+            // Data without an identity cannot be told that its member has been replaced.
+            let may_be_new_member = is_plain && self.last_data[&disk.seat] != disk.identity.ordinal;
+            if place.identity != disk.identity && !may_be_new_member {
                 self.fail(&format!(
                     "the data of {host} has {disk:?}, and gets {place:?}"
                 ));
