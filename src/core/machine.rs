@@ -27,7 +27,6 @@ use std::{
 use bytes::Bytes;
 use rand::{SeedableRng as _, rngs::StdRng};
 
-pub use self::seat_requests::SeatReport;
 use self::{
     change_urgency::MAX_EAGERLY_REFRESHED_MEMBERS,
     follower_summary::FollowerSummary,

@@ -3,17 +3,14 @@
 //! The roster is computed once in each refresh, from the initial members, the servers' reports and the succession. None
 //! of those reads it. The quorum, the decision, the status and the commands do.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeSet, time::Instant};
 
 use crate::{
     bootstrap::{Bootstrap, Cluster, Successors, Voter, VoterName},
     membership::Membership,
     mode::VoterSource,
     node::{Endpoints, NodeId},
-    succession::{DataProblem, Departure, Obstacle, RefusalKind, Succession, SuccessionView},
+    succession::{ListState, Succession, SuccessionView},
 };
 
 /// The voters, whose list that is, and what is known about their data and about changes to the list.
@@ -25,38 +22,8 @@ pub struct Roster {
     pub source: VoterSource,
     /// The present voters as the decision takes them, if they are not the initial members.
     pub successors: Option<Successors>,
-    /// The evidence that missing voters are gone.
-    pub gone: BTreeMap<NodeId, Departure>,
-    /// The number of voters that the agents aim for. This and the following fields describe only the agents' own list.
-    pub target_size: usize,
-    /// True if the list was restarted after the loss of a majority.
-    pub is_restarted: bool,
-    /// A number that changes with each restart of the list.
-    pub generation: u64,
-    /// When this agent saw the list restart, if it did since its own start.
-    pub restarted_at: Option<Instant>,
-    /// True if most agents on the list are down, even if new agents run beside their servers.
-    pub lacks_majority: bool,
-    /// This agent's `--replace-failed`; `None` for `never`.
-    pub replace_after: Option<Duration>,
-    /// The names of the voters that refuse to replace a missing one, because of `--replace-failed never`.
-    pub refused_by: Vec<String>,
-    /// What blocks a new list.
-    pub obstacle: Option<Obstacle>,
-    /// True if a server has reported data, which rules out a new list.
-    pub has_had_server: bool,
-    /// Set if servers wait for their cluster, or if a seat lacks its data.
-    pub data_problem: Option<DataProblem>,
-    /// The names of the hosts whose servers have presented data that may not start there.
-    pub refused_data: Vec<(String, RefusalKind)>,
-    /// The names of the members that count a restarted list, which this agent cannot verify.
-    pub rivals: Vec<String>,
-    /// The voters whose seats are full.
-    pub full: BTreeSet<NodeId>,
-    /// Those of them that may have the last copy, because no other live voter has one.
-    pub last_copies: BTreeSet<NodeId>,
-    /// The instances of the missing voters, which gossip may have forgotten.
-    pub missing_instances: BTreeMap<NodeId, String>,
+    /// The state of that list. Apart from the evidence about missing voters, it describes only the agents' own.
+    pub list: ListState,
 }
 
 impl Roster {
@@ -83,22 +50,24 @@ impl Roster {
             None => view.cluster.clone(),
         };
         if roster.source == VoterSource::Agents {
-            succession.describe(view, &mut roster, now);
+            roster.list = succession.describe(view, now);
         }
-        roster.add_announcements(&cluster, membership);
+        roster.list.add_announcements(&cluster, membership);
         roster.cluster = Some(cluster);
         roster
     }
 
     /// Records the time of a restart that has happened since the `previous` roster, or keeps that of an earlier one.
     pub(crate) fn track_restart(&mut self, previous: &Self, now: Instant) {
-        if !self.is_restarted {
+        if !self.list.is_restarted {
             return;
         }
 
-        let has_just_restarted =
-            previous.source == VoterSource::Agents && previous.generation != self.generation;
-        self.restarted_at = has_just_restarted.then_some(now).or(previous.restarted_at);
+        let has_just_restarted = previous.source == VoterSource::Agents
+            && previous.list.generation != self.list.generation;
+        self.list.restarted_at = has_just_restarted
+            .then_some(now)
+            .or(previous.list.restarted_at);
     }
 }
 

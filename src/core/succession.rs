@@ -28,9 +28,11 @@ mod data_problem;
 mod departures;
 mod evidence;
 mod heirs;
+mod identity;
 mod inquiry;
 mod intent;
 mod inventory;
+mod list_state;
 #[cfg(test)]
 mod model_check;
 mod notes;
@@ -58,7 +60,7 @@ use self::{
     announcement::Readiness,
     consensus::{Body, Consensus, DurableState, Message, Outgoing, Vote},
     departures::Departures,
-    heirs::Presented,
+    identity::Presented,
     inquiry::Inquiry,
     notes::Notes,
     peers::Seating,
@@ -75,9 +77,10 @@ pub use self::{
     data_problem::DataProblem,
     departures::{has_quorum_after_retirements, is_retirement_known},
     evidence::{Consequence, Departure, digest},
-    heirs::{DataIdentity, Refusal, RefusalKind},
+    identity::{DataIdentity, Refusal, RefusalKind, SeatReport},
     intent::{Participation, SuccessionRequest},
     inventory::{Inventory, InventoryRequest},
+    list_state::ListState,
     notes::Obstacle,
     peers::{CreatorRefused, NoPeers, Peer, PeerStatus, Peers},
     policy::{replaces_voters, seeks_vote, unlisted_hosts, waiting_hosts},

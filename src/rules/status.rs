@@ -122,7 +122,11 @@ pub fn assess(facts: &Facts<'_>) -> Status {
     let local_member = facts.verdict.and_then(|verdict| verdict.member(facts.me));
     Status {
         health,
-        summary: situation.summary(),
+        summary: if has_no_copy && situation.phase == Phase::Quorate {
+            "The agents have a quorum, but no server has data.".to_owned()
+        } else {
+            situation.summary()
+        },
         failures_tolerated: is_available.then(|| situation.failures_tolerated()),
         is_writable: situation.is_writable(),
         has_only_agents: situation.has_only_agents,

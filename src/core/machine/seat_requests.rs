@@ -4,20 +4,9 @@ use std::time::Instant;
 
 use super::{Machine, voter_succession::surroundings};
 use crate::{
-    bootstrap::{DataLoss, ServerReport},
-    succession::{Asker, CreatorRefused, DataIdentity, NoPeers, Peers},
+    bootstrap::DataLoss,
+    succession::{Asker, CreatorRefused, NoPeers, Peers, SeatReport},
 };
-
-/// A report from a server that may start from its seat.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SeatReport {
-    /// What the server says about its data.
-    pub report: ServerReport,
-    /// The member to which the data belongs, if the server keeps that.
-    pub identity: Option<DataIdentity>,
-    /// True if a launcher is about to start the server, which counts as having data from then on.
-    pub is_start: bool,
-}
 
 impl Machine {
     /// Answers a request for this host's seat and peers. If the cluster needs a creator, this node applies for the role.

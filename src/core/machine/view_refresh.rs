@@ -455,7 +455,7 @@ impl Machine {
 
         let cluster = roster.cluster.clone();
         let has_new_source = roster.source != self.voters.roster.source
-            || roster.is_restarted != self.voters.roster.is_restarted;
+            || roster.list.is_restarted != self.voters.roster.list.is_restarted;
         self.voters.roster = roster;
 
         let published_voters = self
@@ -480,7 +480,7 @@ impl Machine {
             (&silent, is_stale),
             self.duplicate,
         );
-        if self.voters.roster.lacks_majority {
+        if self.voters.roster.list.lacks_majority {
             quorum.discount_heirs();
         }
         // This adds a note if the quorum rests on the agents alone, because no server reports to its agent.

@@ -29,6 +29,11 @@ pub enum DataProblem {
 
 impl Seating<'_> {
     pub(super) fn data_problem(&self, now: Instant) -> Option<DataProblem> {
+        // A server that says that its cluster runs follows the decision, and the status has other rules for its data.
+        if self.view.cluster.established {
+            return None;
+        }
+
         let facts = self.facts(now);
         if facts.full_voter.is_some()
             || self.policy.is_full(&self.me) && self.seats.entry_of(self.me).is_some()
@@ -51,8 +56,6 @@ impl Seating<'_> {
                 let is_refused = member.is_some_and(|it| Notes::of(it).refusal.is_some());
                 (!is_refused).then(|| DataProblem::Unseated(self.name_of(host)))
             }
-            // The server has said that its cluster runs, although it reports no data.
-            _ if self.view.cluster.established && !has_had_data => None,
             Verdict::AwaitCreator(host) if self.policy.is_live(&host) => {
                 Some(DataProblem::CreatorWaits(self.name_of(host)))
             }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{evidence::Departure, heirs::RefusalKind};
+use super::{evidence::Departure, identity::RefusalKind};
 use crate::{
     membership::{Member, ReservedTag},
     node::NodeId,

@@ -7,7 +7,7 @@ use super::{
     creator::{Asker, CreatorFacts, Verdict},
     departures::proof_of_departure,
     evidence::Consequence,
-    heirs::{Presented, Refusal, RefusalKind},
+    identity::{Presented, Refusal, RefusalKind},
     intent::ServerIntent,
     notes::Notes,
     policy::Policy,

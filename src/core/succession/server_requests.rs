@@ -6,7 +6,7 @@ use super::{
     CREATOR_ORDER_TIMEOUT, Succession,
     content::{Content, LocalData},
     creator::Asker,
-    heirs::{DataIdentity, Presented},
+    identity::{DataIdentity, Presented},
     intent::CreatorOrder,
     peers::{CreatorRefused, NoPeers, Peers, Seating},
     view::SuccessionView,

@@ -4,7 +4,7 @@ use std::convert::Infallible;
 
 use chronik_core::{
     bootstrap::DataLoss,
-    machine::SeatReport,
+    succession::SeatReport,
     succession::{Asker, CreatorRefused, NoPeers, Peers, RenewalRefused},
 };
 use tokio::sync::{mpsc, oneshot};

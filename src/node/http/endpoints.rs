@@ -17,5 +17,6 @@ pub(crate) mod peers;
 pub(crate) mod quorum;
 pub(crate) mod reachability;
 pub(crate) mod rtt;
+mod seat_requests;
 pub(crate) mod ui;
 pub(crate) mod user_events;

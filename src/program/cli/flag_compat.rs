@@ -17,10 +17,7 @@ const WITHOUT_EQUIVALENT: &[(&[&str], &str)] = &[
         &["start", "run", "serve", "daemon"],
         "leave it out: without a command, the program runs the agent",
     ),
-    (
-        &["peers", "nodes", "list", "ls"],
-        "'members' lists the agents",
-    ),
+    (&["nodes", "list", "ls"], "'members' lists the agents"),
     (&["leader"], "'status' and 'voters' show the leader"),
     (&["--json"], "most commands take '--format json'"),
     (

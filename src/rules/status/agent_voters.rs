@@ -47,7 +47,7 @@ pub(super) fn missing_voter_advice(
     }
 
     let facts = situation.facts;
-    let report = facts.roster;
+    let report = &facts.roster.list;
     let waiting = candidates(facts, cluster);
     let is_gone = facts.departure_of(voter.id).is_some();
 
@@ -155,7 +155,7 @@ pub(super) fn list_problems(situation: &Situation<'_>) -> Vec<Problem> {
     if situation.facts.cluster_of_agents().is_none() {
         return Vec::new();
     }
-    let report = situation.facts.roster;
+    let report = &situation.facts.roster.list;
     let mut problems = Vec::from_iter(unlisted_hosts(situation));
 
     problems.extend(seat_data::problems(report));
@@ -183,7 +183,7 @@ pub(super) fn list_problems(situation: &Situation<'_>) -> Vec<Problem> {
 pub(super) fn vacancy(situation: &Situation<'_>) -> Option<Problem> {
     let facts = situation.facts;
     let cluster = facts.cluster_of_agents()?;
-    let target = facts.roster.target_size;
+    let target = facts.roster.list.target_size;
     if cluster.voters.len() >= target {
         return None;
     }
@@ -222,7 +222,7 @@ fn unlisted_hosts(situation: &Situation<'_>) -> Option<Problem> {
 
 pub(super) fn lost_quorum(situation: &Situation<'_>) -> Problem {
     let membership = situation.facts.membership;
-    let size = situation.facts.roster.target_size;
+    let size = situation.facts.roster.list.target_size;
     let hosts: Vec<_> = membership.active_servers().collect();
     let missing = situation.unseen_but_existing();
 
@@ -260,11 +260,11 @@ pub(super) fn renewal_advice(situation: &Situation<'_>) -> Option<String> {
 
     let reason = if has_rival {
         "a second cluster has the same name".to_owned()
-    } else if facts.roster.has_had_server {
+    } else if facts.roster.list.has_had_server {
         "a server has reported data".to_owned()
     } else if !can_list_hosts {
         "their providers cannot confirm that a host is gone".to_owned()
-    } else if let Some(obstacle) = &facts.roster.obstacle {
+    } else if let Some(obstacle) = &facts.roster.list.obstacle {
         describe_obstacle(situation, obstacle)
     } else {
         let text = "the agents choose new voters once the missing ones are terminated and every \
@@ -300,7 +300,7 @@ fn describe_obstacle(situation: &Situation<'_>, obstacle: &Obstacle) -> String {
 pub(super) fn unseated_heirs(situation: &Situation<'_>) -> Option<Problem> {
     let facts = situation.facts;
     let is_made_up =
-        facts.roster.lacks_majority && facts.quorum.voters_alive >= facts.quorum.required;
+        facts.roster.list.lacks_majority && facts.quorum.voters_alive >= facts.quorum.required;
     if !is_made_up {
         return None;
     }

@@ -496,7 +496,7 @@ fn new_bootstrap(situation: &Situation<'_>) -> LastResort {
     servers.sort_by_key(|id| !voters.iter().any(|voter| voter.id == Some(*id)));
 
     // The agents' own list may have a vacancy.
-    let size = voters.len().max(situation.facts.roster.target_size);
+    let size = voters.len().max(situation.facts.roster.list.target_size);
     LastResort::Override(servers.get(..size).unwrap_or_default().to_vec())
 }
 

@@ -49,8 +49,8 @@ fn seat_change<'a>(facts: &'a Facts<'_>) -> Option<SeatChange<'a>> {
         membership: facts.membership,
         cluster: facts.cluster_of_agents()?,
         quorum: facts.quorum,
-        size: facts.roster.target_size,
-        last_copies: &facts.roster.last_copies,
+        size: facts.roster.list.target_size,
+        last_copies: &facts.roster.list.last_copies,
         unreachable: facts.contact.unreachable,
     })
 }

@@ -216,7 +216,7 @@ impl Facts<'_> {
 
     /// Returns the evidence that the voter with this id will not return.
     pub(super) fn departure_of(&self, id: Option<NodeId>) -> Option<Departure> {
-        self.roster.gone.get(&id?).copied()
+        self.roster.list.gone.get(&id?).copied()
     }
 
     pub(super) fn has_only_agents(&self) -> bool {

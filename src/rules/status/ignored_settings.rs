@@ -76,7 +76,7 @@ fn resizing_advice(
     if situation.phase != Phase::Quorate {
         return Some("only a majority of the present voters can change their number".to_owned());
     }
-    if cluster.voters.len() < situation.facts.roster.target_size {
+    if cluster.voters.len() < situation.facts.roster.list.target_size {
         return None;
     }
     Some("if this persists, run every voter with this value".to_owned())

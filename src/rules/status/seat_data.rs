@@ -2,20 +2,19 @@
 
 use chronik_core::{
     problem_code::Code,
-    roster::Roster,
-    succession::{DataProblem, RefusalKind},
+    succession::{DataProblem, ListState, RefusalKind},
 };
 
 use super::{advice::list, problem::Problem};
 
-pub(super) fn problems(roster: &Roster) -> Vec<Problem> {
+pub(super) fn problems(state: &ListState) -> Vec<Problem> {
     let mut problems = Vec::from_iter(
-        roster
+        state
             .refused_data
             .iter()
             .map(|(name, kind)| refused_data(name, *kind)),
     );
-    problems.extend(roster.data_problem.as_ref().map(describe));
+    problems.extend(state.data_problem.as_ref().map(describe));
     problems
 }
 

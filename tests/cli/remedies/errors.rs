@@ -46,6 +46,8 @@ fn coverage_table() -> Vec<(&'static str, MessageCoverage)> {
             Informational,
         ),
         ("has not reported data yet: see", Informational),
+        ("has no seat yet: see", Informational),
+        ("no seat has data for it to copy: see", Informational),
         (
             "`chronik-agent bootstrap create` on one host",
             Test("status_gives_the_command_when_the_creator_is_lost"),

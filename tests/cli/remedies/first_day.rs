@@ -114,7 +114,7 @@ fn wrong_commands_are_answered_with_the_right_ones() {
     for (arguments, advice) in [
         ("start", "without a command, the program runs the agent"),
         ("/chronik-agent|--check", "leave out the program's name"),
-        ("peers", "'members' lists the agents"),
+        ("nodes", "'members' lists the agents"),
         ("leader", "'status' and 'voters' show the leader"),
         ("members|--json", "'--format json'"),
         (

@@ -75,7 +75,12 @@ pub(crate) async fn leave_for_good(State(api): State<Api>) -> Result<Response, P
 
     // The announcement frees the seat, so this check comes before it. It is repeated below, because two may leave at once.
     let snapshot = handle.snapshot();
-    if snapshot.roster.last_copies.contains(&snapshot.about.id) {
+    if snapshot
+        .roster
+        .list
+        .last_copies
+        .contains(&snapshot.about.id)
+    {
         return Err(Problem::conflict(&LAST_COPY));
     }
 
@@ -91,7 +96,12 @@ pub(crate) async fn leave_for_good(State(api): State<Api>) -> Result<Response, P
         .ok();
 
     let snapshot = handle.snapshot();
-    if snapshot.roster.last_copies.contains(&snapshot.about.id) {
+    if snapshot
+        .roster
+        .list
+        .last_copies
+        .contains(&snapshot.about.id)
+    {
         return Err(Problem::conflict(&LAST_COPY));
     }
     if would_end_quorum(&snapshot) {

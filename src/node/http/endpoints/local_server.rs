@@ -13,8 +13,8 @@ use axum::{
 use bytes::Bytes;
 use chronik_core::{
     bootstrap::{ClusterId, Decision, ServerId, ServerReport, Status},
-    machine::SeatReport,
     node::Epoch,
+    succession::SeatReport,
     succession::{DataIdentity, digest},
 };
 use chronik_servers::{ClusterMatch, Identity};
@@ -22,7 +22,7 @@ use last_report::LastReport;
 
 use super::{
     bootstrap::{cached_body, invalid_field, parse_field, to_api_bootstrap},
-    peers,
+    seat_requests,
 };
 use crate::{
     api::bootstrap as schema,
@@ -197,7 +197,7 @@ pub(super) async fn record_report(
             identity: origin.identity,
             is_start: request.begun,
         };
-        peers::check_report(api, seat_report).await?;
+        seat_requests::check_report(api, seat_report).await?;
     }
 
     // This comes first, so that no concurrent request sees the new report in the agent's state and the old one here.
@@ -225,7 +225,7 @@ pub(super) async fn record_report(
     }
 
     if may_use_seat {
-        peers::await_full_seat(api).await;
+        seat_requests::await_full_seat(api).await;
     }
     Ok((decision, request.server_id))
 }

@@ -1,26 +1,25 @@
 //! Handles `/v1/peers`, which gives a server its seat and its peers, and an operator's changes to the seats.
 
-use std::{net::IpAddr, num::NonZeroU16, time::Duration};
+use std::{net::IpAddr, num::NonZeroU16};
 
 use axum::{
     body::Body,
     extract::State,
-    http::{HeaderMap, StatusCode, Uri},
+    http::{HeaderMap, Uri},
     response::{IntoResponse as _, Response},
 };
-use chronik_core::{
-    machine::SeatReport,
-    succession::{Asker, CREATOR_ORDER_TIMEOUT, DataIdentity, NoPeers, PeerStatus, Peers, Refusal},
+use chronik_core::succession::{
+    Asker, CREATOR_ORDER_TIMEOUT, DataIdentity, NoPeers, PeerStatus, Peers,
 };
 use tokio::time::{sleep, timeout};
 
 use super::{
-    bootstrap::{data_loss_consent, to_api_bootstrap},
+    bootstrap::data_loss_consent,
     local_server::{ReportOrigin, parse_bool, record_report},
+    seat_requests::{RECHECK_INTERVAL, ask, explain, unavailable},
 };
 use crate::{
     api::{bootstrap::ServerRequest, peers as schema},
-    handle::HandleError,
     http::{
         request::{body::read_json, query::Query},
         response::{
@@ -34,10 +33,6 @@ use crate::{
 const PEERS_BODY_HINT: &str =
     r#"send {"has_state":false} or {"has_state":true,"cluster_id":"…","ordinal":1}"#;
 const CREATOR_BODY_HINT: &str = r#"send {"i_will_lose_data":false}"#;
-
-/// Time for which a request waits for a ballot. That takes two round trips, and a write for each.
-const BALLOT_WAIT: Duration = Duration::from_secs(3);
-const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(crate) async fn get(State(api): State<Api>, uri: Uri) -> Result<Response, Problem> {
     let query = Query::parse(&uri, &["port", "look", "launcher"])?;
@@ -153,61 +148,6 @@ pub(crate) async fn renew_voters(
         renewed,
         voters: voters.map(ToString::to_string).collect(),
     })))
-}
-
-/// Fails if the reported data may not start on this host, or if the server may not create its cluster.
-pub(super) async fn check_report(api: &Api, report: SeatReport) -> Result<(), Problem> {
-    after_ballot(api, || api.handle.peers.check_report(report.clone())).await
-}
-
-/// Waits briefly until most voters have stored that this host's seat is full. Without them, the server starts anyway.
-pub(super) async fn await_full_seat(api: &Api) {
-    let agreed = async {
-        while api.handle.peers.is_report_pending().await {
-            sleep(RECHECK_INTERVAL).await;
-        }
-    };
-    timeout(BALLOT_WAIT, agreed).await.ok();
-}
-
-async fn ask(api: &Api, asker: Asker) -> Result<Peers, Problem> {
-    after_ballot(api, || api.handle.peers.ask(asker)).await
-}
-
-/// Repeats `request` for a short time while its answer depends on a ballot.
-async fn after_ballot<T, F>(api: &Api, request: impl Fn() -> F) -> Result<T, Problem>
-where
-    F: Future<Output = Result<T, HandleError<NoPeers>>>,
-{
-    let mut rechecks = BALLOT_WAIT.as_millis() / RECHECK_INTERVAL.as_millis();
-    loop {
-        match request().await {
-            Ok(answer) => return Ok(answer),
-            Err(HandleError::Refused(NoPeers::Agreeing)) if rechecks > 0 => rechecks -= 1,
-            Err(HandleError::Refused(reason)) => return Err(explain(api, &reason)),
-            Err(error) => return Err(error.into()),
-        }
-        sleep(RECHECK_INTERVAL).await;
-    }
-}
-
-fn explain(api: &Api, reason: &NoPeers) -> Problem {
-    let snapshot = api.handle.snapshot();
-
-    if matches!(reason, NoPeers::Refused(Refusal::Replaced(_))) {
-        return Problem::new(StatusCode::GONE, reason.to_string());
-    }
-    if reason.is_final() {
-        return Problem::conflict(reason);
-    }
-    if *reason == NoPeers::NoCluster && snapshot.founding.decision.group().is_none() {
-        return unavailable(to_api_bootstrap(&snapshot.founding, &snapshot).why());
-    }
-    unavailable(reason.to_string())
-}
-
-fn unavailable(detail: impl Into<String>) -> Problem {
-    Problem::new(StatusCode::SERVICE_UNAVAILABLE, detail)
 }
 
 fn parse_port(text: &str) -> Result<NonZeroU16, Problem> {

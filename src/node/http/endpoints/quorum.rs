@@ -78,7 +78,7 @@ fn quorum(snapshot: &Snapshot) -> api::Quorum {
         stale: quorum.stale,
         reasons: quorum.reasons.clone(),
         voter_source: snapshot.roster.source,
-        voter_list_restarted: snapshot.roster.is_restarted,
+        voter_list_restarted: snapshot.roster.list.is_restarted,
         voter_list: voter_list(snapshot),
         failure_domains: failure_domains::of(snapshot),
     }

@@ -111,7 +111,7 @@ pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) -> Infallib
         }
         let own = tracker.own.as_ref();
 
-        let missing_voters = handle.roster().missing_instances;
+        let missing_voters = handle.roster().list.missing_instances;
         checks.is_urgent = !missing_voters.is_empty();
         let members = cloud_members(&snapshot, missing_voters);
         let due = checks.due(&members, snapshot.about.id, now());
@@ -169,7 +169,7 @@ pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) -> Infallib
         let has_work = |snapshot: &Snapshot| {
             snapshot.discovery.index != discovery_index
                 || snapshot.membership.members.values().any(is_in_doubt)
-                || !handle.roster().missing_instances.is_empty()
+                || !handle.roster().list.missing_instances.is_empty()
         };
         // The wait fails only once the agent has stopped, which leaves nothing to do.
         if checks.is_idle() && handle.wait_for(has_work).await.is_err() {

@@ -80,7 +80,7 @@ pub(super) async fn change(
 ) -> Result<VoterChangeResponse, Problem> {
     let node = former_id::resolve_text(&snapshot.membership, &request.node);
     let contact = handle.operator.status.get();
-    let mut last_copies = snapshot.roster.last_copies.clone();
+    let mut last_copies = snapshot.roster.list.last_copies.clone();
     last_copies.retain(|_voter| !request.i_will_lose_data);
     let change = SeatChange {
         last_copies: &last_copies,
@@ -88,7 +88,7 @@ pub(super) async fn change(
         membership: &snapshot.membership,
         cluster,
         quorum: &snapshot.quorum,
-        size: handle.roster().target_size,
+        size: handle.roster().list.target_size,
         unreachable: &contact.unreachable,
     };
     let plan = match operation {

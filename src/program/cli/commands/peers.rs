@@ -42,7 +42,7 @@ pub(crate) struct PeersArgs {
     /// Print the peers as HOST:PORT,… instead of JSON
     #[arg(long)]
     port: Option<NonZeroU16>,
-    /// How long to wait [default: no limit]
+    /// How long to wait [default: no limit with --data-dir, and otherwise not at all]
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     timeout: Option<Duration>,
 }
@@ -68,6 +68,7 @@ pub(crate) async fn run(args: &PeersArgs, output: &mut Output<'_>) -> Result<Out
         };
         match answer {
             Ok(peers) => break peers,
+            Err(error) if args.data_dir.is_none() && args.timeout.is_none() => return Err(error),
             Err(CliError::Client(ClientError::Refused {
                 status: 503,
                 detail,

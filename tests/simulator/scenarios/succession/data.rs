@@ -161,7 +161,7 @@ fn late_founder_still_bootstraps_after_the_heirs_have_renewed_the_list() {
     }
     group.assert_reaches_full_quorum();
 
-    assert!(group.cluster.world.machine(late).roster().is_restarted);
+    assert!(group.cluster.world.machine(late).roster().list.is_restarted);
     assert_eq!(group.cluster.world.decision_name(late), "bootstrap");
 }
 

@@ -49,7 +49,7 @@ fn terminated_voter_is_named_and_stays_until_it_has_a_successor() {
     group.run_for(30 * SECOND);
 
     let report = group.cluster.world.machine(SURVIVOR).roster();
-    assert_eq!(report.gone, [(missing, Departure::Terminated)].into());
+    assert_eq!(report.list.gone, [(missing, Departure::Terminated)].into());
     assert!(is_voter(&group, MISSING));
 }
 
@@ -173,7 +173,7 @@ fn voter_with_replace_failed_never_does_not_consent() {
 
     assert!(is_voter(&group, MISSING));
     let report = group.cluster.world.machine(FOUNDERS[1]).roster();
-    assert_eq!(report.refused_by.len(), 1);
+    assert_eq!(report.list.refused_by.len(), 1);
 }
 
 #[test]

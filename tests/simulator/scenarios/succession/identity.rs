@@ -1,8 +1,8 @@
 //! Data that presents its identity gets its seat and its ordinal back.
 
 use chronik_core::{
-    machine::SeatReport,
     membership::ReservedTag,
+    succession::SeatReport,
     succession::{Asker, DataIdentity, DataProblem, NoPeers, Peers, Refusal},
 };
 

@@ -7,8 +7,8 @@ use std::{collections::BTreeMap, time::Duration};
 
 use chronik_core::{
     bootstrap::ServerReport,
-    machine::SeatReport,
     membership::ReservedTag,
+    succession::SeatReport,
     succession::{Asker, DataIdentity, DataProblem, NoPeers, Peers, Refusal, digest},
 };
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
@@ -253,8 +253,11 @@ impl Run {
                 .is_some_and(|disk| disk.identity.ordinal == answer.ordinal);
             let has_voters = self.group.cluster.world.quorum(host).voters_alive == 3;
             let roster = self.group.cluster.world.machine(host).roster();
-            let is_calm = roster.data_problem.is_none()
-                && roster.full.contains(&self.group.cluster.world.id(host));
+            let is_calm = roster.list.data_problem.is_none()
+                && roster
+                    .list
+                    .full
+                    .contains(&self.group.cluster.world.id(host));
             if server.phase != Phase::Running || !is_member || !has_voters || !is_calm {
                 return false;
             }

@@ -218,7 +218,7 @@ impl Cloud {
         let members: Vec<_> = members.filter_map(CloudMember::of).collect();
 
         let mut checks = self.checks.remove(&host).unwrap_or_default();
-        checks.is_urgent = !machine.roster().missing_instances.is_empty();
+        checks.is_urgent = !machine.roster().list.missing_instances.is_empty();
         let due = checks.due(&members, self.cluster.world.id(host), now);
         if !due.is_empty() {
             let answers = due

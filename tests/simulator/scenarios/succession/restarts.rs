@@ -191,14 +191,14 @@ fn answers_of(group: &mut Group, host: HostIndex) -> Answers {
         ordinals: peers.map(|answer| answer.peers.iter().map(|peer| peer.ordinal).collect()),
         renewal: world.machine(host).renewal_refusal(world.now),
         creation: None,
-        data_problem: world.machine(host).roster().data_problem.clone(),
+        data_problem: world.machine(host).roster().list.data_problem.clone(),
         attestation: world.gossip(host).own_metadata().bootstrap.attestation,
         is_told_to_bootstrap: world.decision_name(host) == "bootstrap",
     };
 
     // A report that is accepted would change the other hosts' answers, so it is made only where it must fail.
     let is_deposed = matches!(
-        world.machine(host).roster().data_problem,
+        world.machine(host).roster().list.data_problem,
         Some(DataProblem::CreatorWaits(_))
     ) && host == FOUNDERS[0];
     Answers {

@@ -382,17 +382,20 @@ fn every_host_names_the_stopped_instance_that_blocks_a_new_list() {
     group.assert_stays_without_quorum();
     for host in &group.cluster.hosts {
         let report = group.cluster.world.machine(*host).roster();
-        assert_eq!(report.obstacle, Some(Obstacle::SilentHost(instance(warm))));
-        assert!(!report.is_restarted);
+        assert_eq!(
+            report.list.obstacle,
+            Some(Obstacle::SilentHost(instance(warm)))
+        );
+        assert!(!report.list.is_restarted);
     }
 
     group.terminate(&[warm]);
     group.assert_reaches_full_quorum();
     for host in &group.cluster.hosts {
         let report = group.cluster.world.machine(*host).roster();
-        assert_eq!(report.obstacle, None);
-        assert!(report.is_restarted);
-        assert!(report.restarted_at.is_some());
+        assert_eq!(report.list.obstacle, None);
+        assert!(report.list.is_restarted);
+        assert!(report.list.restarted_at.is_some());
     }
 }
 
@@ -485,7 +488,7 @@ fn second_list_is_a_conflict_until_the_providers_list_its_voters() {
     group.cluster.world.heal();
     group.run_for(60 * SECOND);
     let report = group.cluster.world.machine(successors[0]).roster();
-    assert_eq!(report.rivals.len(), cut_off.len());
+    assert_eq!(report.list.rivals.len(), cut_off.len());
 
     group.set_maintenance(false);
     group.poll_provider(successors[0]);

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use chronik_core::{
     bootstrap::{DataLoss, ServerReport},
-    machine::SeatReport,
+    succession::SeatReport,
     succession::{Asker, CreatorRefused, DataProblem, NoPeers, Participation, PeerStatus, Peers},
 };
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
@@ -537,6 +537,7 @@ pub(super) fn data_problem(group: &Group, host: HostIndex) -> Option<DataProblem
         .world
         .machine(host)
         .roster()
+        .list
         .data_problem
         .clone()
 }

@@ -154,12 +154,12 @@ impl ServiceFleet {
             let cluster = machine.bootstrap_status().cluster.clone();
             let unreachable = machine.gossip().unreachable_members();
             let change = cluster.as_ref().map(|cluster| SeatChange {
-                last_copies: &machine.roster().last_copies,
+                last_copies: &machine.roster().list.last_copies,
                 me: machine.me().id,
                 membership: machine.membership(),
                 cluster,
                 quorum: machine.quorum(),
-                size: machine.roster().target_size,
+                size: machine.roster().list.target_size,
                 unreachable: &unreachable,
             });
 

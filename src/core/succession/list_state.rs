@@ -1,0 +1,94 @@
+//! Describes the list of voters for the status and the API.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::{Duration, Instant},
+};
+
+use super::{
+    data_problem::DataProblem,
+    evidence::{Departure, Host},
+    identity::RefusalKind,
+    notes::{Notes, Obstacle},
+};
+use crate::{bootstrap::Cluster, membership::Membership, node::NodeId};
+
+/// What is known about the voters' data, and about changes to their list.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ListState {
+    /// The evidence that missing voters are gone.
+    pub gone: BTreeMap<NodeId, Departure>,
+    /// The number of voters that the agents aim for.
+    pub target_size: usize,
+    /// True if the list was restarted after the loss of a majority.
+    pub is_restarted: bool,
+    /// A number that changes with each restart of the list.
+    pub generation: u64,
+    /// When this agent saw the list restart, if it did since its own start.
+    pub restarted_at: Option<Instant>,
+    /// True if most agents on the list are down, even if new agents run beside their servers.
+    pub lacks_majority: bool,
+    /// This agent's `--replace-failed`; `None` for `never`.
+    pub replace_after: Option<Duration>,
+    /// The names of the voters that refuse to replace a missing one, because of `--replace-failed never`.
+    pub refused_by: Vec<String>,
+    /// What blocks a new list.
+    pub obstacle: Option<Obstacle>,
+    /// True if a server has reported data, which rules out a new list.
+    pub has_had_server: bool,
+    /// Set if servers wait for their cluster, or if a seat lacks its data.
+    pub data_problem: Option<DataProblem>,
+    /// The names of the hosts whose servers have presented data that may not start there.
+    pub refused_data: Vec<(String, RefusalKind)>,
+    /// The names of the members that count a restarted list, which this agent cannot verify.
+    pub rivals: Vec<String>,
+    /// The voters whose seats are full.
+    pub full: BTreeSet<NodeId>,
+    /// Those of them that may have the last copy, because no other live voter has one.
+    pub last_copies: BTreeSet<NodeId>,
+    /// The instances of the missing voters, which gossip may have forgotten.
+    pub missing_instances: BTreeMap<NodeId, String>,
+}
+
+impl ListState {
+    /// Adds what the live members announce about the missing voters of `cluster`.
+    pub(crate) fn add_announcements(&mut self, cluster: &Cluster, membership: &Membership) {
+        let mut missing = Vec::new();
+        for id in cluster.voters.iter().filter_map(|voter| voter.id) {
+            let member = membership.members.get(&id);
+            if member.is_some_and(|member| member.status.is_active()) {
+                continue;
+            }
+            missing.push(id);
+
+            let stored = self.missing_instances.get(&id).map(|instance| Host {
+                instance: instance.clone(),
+                scope: None,
+            });
+            let host = member.and_then(Host::of).or(stored);
+            if let Some(departure) = Departure::in_gossip(id, host.as_ref(), membership) {
+                self.gone.insert(id, departure);
+            }
+        }
+        if missing.is_empty() {
+            return;
+        }
+
+        for member in membership.active_servers() {
+            let notes = Notes::of(member);
+            self.obstacle = self.obstacle.take().or(notes.obstacle);
+            if !cluster.has_voter(member.id) {
+                continue;
+            }
+
+            if notes.keeps_voters {
+                self.refused_by.push(member.name.to_string());
+            }
+            for (id, departure) in notes.gone {
+                if missing.contains(&id) {
+                    self.gone.entry(id).or_insert(departure);
+                }
+            }
+        }
+    }
+}
