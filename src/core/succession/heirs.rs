@@ -177,7 +177,10 @@ impl Seating<'_> {
             seat.holder != self.me
                 && (seat.is_reserved() || (!seat.is_vacant && policy.is_full(&seat.holder)))
         };
-        let is_given_up = creation.is_forced && !self.seats.entries.iter().any(Seat::has_had_data);
+        let creator = creation
+            .creator
+            .and_then(|creator| self.seats.entry_of(creator));
+        let is_given_up = creation.is_forced && creator.is_some_and(|seat| !seat.has_had_data());
 
         if !policy.has_live_majority() {
             Err(Refusal::Unknown(ordinal))
