@@ -221,7 +221,15 @@ impl Seats {
             ..self.clone()
         };
 
+        let has_data = self
+            .entries
+            .iter()
+            .any(|seat| seat.content == Content::Full);
         for seat in &mut seats.entries {
+            // A server that was joining may have finished its copy without reporting that.
+            if has_data && seat.content == Content::Empty && !next.voters.contains(&seat.holder) {
+                seat.former.get_or_insert(seat.ordinal);
+            }
             if seat.is_vacant || !next.voters.contains(&seat.holder) {
                 vacate(seat, hosts);
             }

@@ -122,6 +122,15 @@ fn seat_remembers_its_data_through_empty_holders() {
 }
 
 #[test]
+fn seat_remembers_a_joining_server_only_if_there_was_data_to_copy() {
+    for (mut seats, expected) in [(founded([1, 2, 3]), None), (filled([1, 2, 3]), Some(2))] {
+        seats.entries[1].content = Content::Empty;
+
+        assert_eq!(change(&seats, &[1, 3], 3).entries[1].former, expected);
+    }
+}
+
+#[test]
 fn report_of_an_earlier_release_makes_a_seat_remember_its_data() {
     let hosts = Hosts {
         is_full: &|agent| agent == id(2),
