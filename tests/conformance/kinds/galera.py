@@ -46,11 +46,13 @@ class Server(Example):
         return self.status(host)["wsrep_cluster_state_uuid"]
 
     def check_members(self, hosts, written):
-        # Two primary components would share the cluster's UUID, but not their members.
-        for host in hosts:
-            status = self.status(host)
+        # Two primary components would share the cluster's UUID, but not their members. `wsrep_incoming_addresses` cannot
+        # show those, because it misses a member that joins while the local server is still copying.
+        statuses = {host: self.status(host) for host in hosts}
+        assert sorted(int(it["wsrep_local_index"]) for it in statuses.values()) == list(range(len(hosts)))
+        assert len({it["wsrep_cluster_conf_id"] for it in statuses.values()}) == 1
+        for host, status in statuses.items():
             assert status["wsrep_cluster_status"] == "Primary", host
             assert status["wsrep_local_state_comment"] == "Synced", host
-            members = {address.split(":")[0] for address in status["wsrep_incoming_addresses"].split(",")}
-            assert members == {it.ip for it in hosts}, host
+            assert int(status["wsrep_cluster_size"]) == len(hosts), host
             assert written <= self.read(host), host
