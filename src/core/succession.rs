@@ -101,6 +101,9 @@ pub const HANDOVER_TIMEOUT: Duration = Duration::from_secs(25);
 pub const CREATOR_ORDER_TIMEOUT: Duration = Duration::from_secs(8);
 /// Time after which a host that the platform does not list is no longer new, but lacks its tag.
 const NEW_HOST_TIME: Duration = Duration::from_secs(90);
+/// Time for which a new agent does not take a plain request as its server's word. If its host has only taken over a
+/// voter's address, the platform lists it under that voter's instance at first, and confirms the termination later.
+const REUSED_ADDRESS_TIME: Duration = Duration::from_secs(60);
 /// Limit on the messages that wait for the disk. A lost message only costs a ballot.
 const MAX_HELD_MESSAGES: usize = 256;
 
@@ -397,8 +400,9 @@ impl Succession {
             || policy.live_voters().count() < policy.list.voters.len();
         let history = view.bootstrap.start_history(view.cluster.id);
         let claim = seating.claim(now);
-        let has_only_asked =
-            self.intent.server.has_asked && view.bootstrap.attestation() == Attestation::Silent;
+        let has_only_asked = self.intent.server.has_asked
+            && view.bootstrap.attestation() == Attestation::Silent
+            && now >= self.started + REUSED_ADDRESS_TIME;
 
         let notes = Notes {
             has_polled: is_voter && history.is_some_and(StartHistory::has_given_decision),

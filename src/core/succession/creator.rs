@@ -161,7 +161,7 @@ impl CreatorFacts<'_> {
         }
 
         // This host's own seat is full if the response to its server's report was lost.
-        let is_others_data = |seat: &Seat| seat.has_had_data() && seat.holder != self.me;
+        let is_others_data = |seat: &Seat| seat.has_used_ordinal() && seat.holder != self.me;
         let has_other_data = self.is_data_suspected
             || self.unseated_data.is_some()
             || self.seats.entries.iter().any(is_others_data);

@@ -35,9 +35,9 @@ impl Seating<'_> {
         }
 
         let facts = self.facts(now);
-        if facts.full_voter.is_some()
-            || self.policy.is_full(&self.me) && self.seats.entry_of(self.me).is_some()
-        {
+        let is_own_seat_full =
+            self.seats.entry_of(self.me).is_some() && self.policy.is_full(&self.me);
+        if facts.full_voter.is_some() || is_own_seat_full {
             return self.missing_copies();
         }
         if facts.server.has_any_data() {
@@ -97,7 +97,11 @@ impl Seating<'_> {
             return None;
         }
 
-        let mut used = self.seats.entries.iter().filter(|seat| seat.has_had_data());
+        let mut used = self
+            .seats
+            .entries
+            .iter()
+            .filter(|seat| seat.has_used_ordinal());
         let only_holder = used
             .next()
             .map(|seat| seat.holder)

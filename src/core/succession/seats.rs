@@ -152,7 +152,7 @@ impl Seat {
         self.has_used_ordinal() || self.former.is_some()
     }
 
-    fn has_used_ordinal(&self) -> bool {
+    pub(super) fn has_used_ordinal(&self) -> bool {
         matches!(self.content, Content::Full | Content::Lost)
     }
 

@@ -88,7 +88,9 @@ fn missing_copies(empty: &str, creator: Option<&str>) -> Problem {
     };
 
     // The creator reports before it writes anything, so only a second copy shows that the cluster exists.
-    let message = format!("only {creator}, which was to create the cluster, has reported data");
+    let message = format!(
+        "only {creator}, which was to create the cluster, has reported data; none has come from {empty}"
+    );
     Problem::new(Code::CreatorMissing, None, message)
         .with_fix(fix)
         .with_fix(format!(

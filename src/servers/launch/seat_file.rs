@@ -52,11 +52,16 @@ pub fn write(dir: &Path, identity: DataIdentity) -> Result<(), ExecError> {
         version: VERSION,
         identity,
     };
-    let text = serde_json::to_string(&stored).expect("the identity has only plain fields") + "\n";
-    atomic_file::replace(&path, text.as_bytes(), MODE).map_err(|error| ExecError::File {
+    let written = serde_json::to_string(&stored)
+        .map_err(io::Error::other)
+        .and_then(|text| {
+            let line = text + "\n";
+            atomic_file::replace(&path, line.as_bytes(), MODE).map_err(io::Error::other)
+        });
+    written.map_err(|error| ExecError::File {
         what: "cannot write",
         path,
-        error: io::Error::other(error),
+        error,
     })
 }
 

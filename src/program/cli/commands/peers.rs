@@ -1,6 +1,7 @@
 //! Implements `peers`, which waits for this host's seat, and keeps the data's identity in the server's directory.
 
 use std::{
+    io,
     num::NonZeroU16,
     path::{Path, PathBuf},
     time::Duration,
@@ -105,7 +106,7 @@ pub(crate) async fn run(args: &PeersArgs, output: &mut Output<'_>) -> Result<Out
     }
     let text = match args.port {
         Some(port) => peers.with_port(port),
-        None => serde_json::to_string(&peers).expect("the answer has only plain fields"),
+        None => serde_json::to_string(&peers).map_err(io::Error::other)?,
     };
     writeln!(output.out, "{text}")?;
     Ok(Outcome::Done)

@@ -166,10 +166,10 @@ fn late_founder_still_bootstraps_after_the_heirs_have_renewed_the_list() {
 }
 
 #[test]
-fn empty_server_that_asks_does_not_delay_a_new_list() {
+fn empty_server_that_asks_does_not_prevent_a_new_list() {
     let mut group = with_data(default_group(0));
     reinstall_agents(&mut group, &FOUNDERS[1..]);
-    group.run_for(30 * SECOND);
+    group.run_for(60 * SECOND);
 
     for host in &FOUNDERS[1..] {
         assert!(ask(&mut group, *host).is_err());

@@ -22,7 +22,7 @@ use super::{
 use crate::{support::seed_count, world::HostIndex};
 
 const STEP: Duration = Duration::from_millis(250);
-const SETTLING_STEPS: u32 = 600;
+const SETTLING_STEPS: u32 = 800;
 
 #[test]
 fn servers_keep_one_cluster_and_their_ordinals_through_random_faults() {
@@ -68,6 +68,8 @@ struct Server {
     disk: Option<Place>,
     /// True if the command has recorded a start, and nothing has been written since.
     is_unwritten: bool,
+    /// True once another agent has learned of the data.
+    is_known: bool,
 }
 
 struct Run {
@@ -312,6 +314,20 @@ impl Run {
                 self.advance_server(host);
             }
 
+            let world = &self.group.cluster.world;
+            let is_known_to = |other: &HostIndex| {
+                *other != host
+                    && world
+                        .machine(*other)
+                        .roster()
+                        .list
+                        .full
+                        .contains(&world.id(host))
+            };
+            let is_known = self.servers[&host].disk.is_some()
+                && self.group.cluster.hosts.iter().any(is_known_to);
+            self.server(host).is_known |= is_known;
+
             let is_advised = matches!(
                 data_problem(&self.group, host),
                 Some(DataProblem::CreatorDown(_))
@@ -375,8 +391,10 @@ impl Run {
         let place = place_of(&answer);
 
         if let Some(disk) = disk {
-            // Data without an identity cannot be told that its member has been replaced.
-            let may_be_new_member = is_plain && self.last_data[&disk.seat] != disk.identity.ordinal;
+            // Data without an identity cannot be told that its member has been replaced, and has no claim to an ordinal
+            // if its only report was lost with its agent's state.
+            let is_replaced = self.last_data[&disk.seat] != disk.identity.ordinal;
+            let may_be_new_member = is_plain && (is_replaced || !self.servers[&host].is_known);
             if place.identity != disk.identity && !may_be_new_member {
                 self.fail(&format!(
                     "the data of {host} has {disk:?}, and gets {place:?}"

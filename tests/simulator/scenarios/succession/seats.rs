@@ -352,8 +352,27 @@ fn plain_request_to_a_new_agent_keeps_the_seat_full() {
         group.power_on(host);
     }
 
+    group.run_for(60 * SECOND);
+
     assert!(!creates(&mut group, host));
     assert_eq!(look(&mut group, host), Ok(before));
+}
+
+/// A lagging listing gives the new host the old one's instance, and the termination is confirmed half a minute late.
+#[test]
+fn plain_request_at_a_reused_address_gets_a_new_ordinal() {
+    let mut group = group_with_running_servers();
+    let host = FOUNDERS[2];
+
+    reinstall_agents(&mut group, &[host]);
+    for _ in 0..30 {
+        group.run_for(SECOND);
+        assert!(ask(&mut group, host).is_err());
+    }
+    confirm_termination(&mut group, host);
+
+    assert!(!creates(&mut group, host));
+    assert_eq!(look(&mut group, host).unwrap().ordinal, 4);
 }
 
 #[test]
