@@ -68,7 +68,7 @@ struct Server {
     disk: Option<Place>,
     /// True if the command has recorded a start, and nothing has been written since.
     is_unwritten: bool,
-    /// True once another agent has learned of the data.
+    /// True once another agent has learned of the data while its server ran.
     is_known: bool,
 }
 
@@ -324,7 +324,7 @@ impl Run {
                         .full
                         .contains(&world.id(host))
             };
-            let is_known = self.servers[&host].disk.is_some()
+            let is_known = self.servers[&host].phase == Phase::Running
                 && self.group.cluster.hosts.iter().any(is_known_to);
             self.server(host).is_known |= is_known;
 
