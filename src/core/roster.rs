@@ -1,7 +1,7 @@
 //! Says who votes now.
 //!
-//! The roster is computed once in each refresh, from the initial members, the servers' reports and the succession. None
-//! of those reads it. The quorum, the decision, the status and the commands do.
+//! The roster is computed once in each refresh, from the initial members, the servers' reports and the succession. The
+//! quorum, the decision, the status and the commands read it, and reports expire only if they are not those of its voters.
 
 use std::{collections::BTreeSet, time::Instant};
 

@@ -89,7 +89,7 @@ pub use self::{
 };
 pub(crate) use self::{intent::Intent, view::SuccessionView};
 use crate::{
-    bootstrap::{Attestation, Cluster, ClusterId, DisplayList, InitialConfig, StartHistory, Voter},
+    bootstrap::{Cluster, ClusterId, DisplayList, InitialConfig, StartHistory, Voter},
     membership::{Member, Membership, ReservedTag},
     node::NodeId,
 };
@@ -101,9 +101,6 @@ pub const HANDOVER_TIMEOUT: Duration = Duration::from_secs(25);
 pub const CREATOR_ORDER_TIMEOUT: Duration = Duration::from_secs(8);
 /// Time after which a host that the platform does not list is no longer new, but lacks its tag.
 const NEW_HOST_TIME: Duration = Duration::from_secs(90);
-/// Time for which a new agent does not take a plain request as its server's word. If its host has only taken over a
-/// voter's address, the platform lists it under that voter's instance at first, and confirms the termination later.
-const REUSED_ADDRESS_TIME: Duration = Duration::from_secs(60);
 /// Limit on the messages that wait for the disk. A lost message only costs a ballot.
 const MAX_HELD_MESSAGES: usize = 256;
 
@@ -179,6 +176,8 @@ pub(crate) struct Succession {
     renewal: Option<Renewal>,
     /// Set while this node announces that it is too new to be listed.
     new_until: Option<Instant>,
+    /// When the local data's claim to a seat must be checked again.
+    claim_changes_at: Option<Instant>,
 }
 
 impl Succession {
@@ -201,6 +200,7 @@ impl Succession {
             inquiry: Inquiry::default(),
             renewal: None,
             new_until: None,
+            claim_changes_at: None,
         }
     }
 
@@ -400,16 +400,13 @@ impl Succession {
             || policy.live_voters().count() < policy.list.voters.len();
         let history = view.bootstrap.start_history(view.cluster.id);
         let claim = seating.claim(now);
-        let has_only_asked = self.intent.server.has_asked
-            && view.bootstrap.attestation() == Attestation::Silent
-            && now >= self.started + REUSED_ADDRESS_TIME;
 
         let notes = Notes {
             has_polled: is_voter && history.is_some_and(StartHistory::has_given_decision),
             awaits_creator: is_voter
                 && self.intent.server.waits_until.is_some()
                 && !seating.seats.creation.may_have_data,
-            has_empty_server: has_only_asked && claim == Ok(None) && !is_voter && lacks_voter,
+            has_asked: self.intent.server.has_asked && seating.own_seat_in_doubt().is_some(),
             refusal: claim.as_ref().err().and_then(Refusal::kind),
             heir_of: claim.ok().flatten().filter(|_ordinal| !is_voter),
             gone: self.departures.gone.clone(),
@@ -462,6 +459,7 @@ impl Succession {
             self.schedule.cancel();
             self.departures = Departures::default();
             self.new_until = None;
+            self.claim_changes_at = None;
             self.intent.server.waits_until = None;
             self.inquiry = Inquiry::default();
             self.renewal = None;
@@ -493,6 +491,9 @@ impl Succession {
         self.record_hosts(view);
         self.assess_departures(view, now);
         self.new_until = self.end_of_wait_for_listing(view, now);
+        self.claim_changes_at = self
+            .seating(view)
+            .and_then(|seating| seating.claim_changes_at(now));
         self.inquire_if_due(view, now);
         self.update_renewal(view, now);
 
@@ -617,6 +618,7 @@ impl Succession {
             self.inquiry.poll_timeout(),
             self.end_check.retry_at,
             self.new_until,
+            self.claim_changes_at,
             self.intent.server.waits_until,
             renewal,
         ];

@@ -27,6 +27,8 @@ const URGENT_INTERVAL: Duration = Duration::from_secs(2);
 const MAX_INTERVAL: Duration = Duration::from_secs(600);
 /// Interval after a failed request.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
+/// The same while the agents wait to replace a voter.
+const URGENT_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// Time for which a confirmation stays published after its member was reaped, so that every agent sees it.
 const RETENTION: Duration = Duration::from_secs(60);
 /// Maximum number of instances in one request, and in the tag.
@@ -230,6 +232,7 @@ impl InstanceChecks {
         let pause = match response {
             Some(_) if self.is_urgent => URGENT_INTERVAL,
             Some(_) => MIN_INTERVAL,
+            None if self.is_urgent => URGENT_RETRY_INTERVAL,
             None => RETRY_INTERVAL,
         };
         self.not_before = Some(now + pause);

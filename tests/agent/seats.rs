@@ -182,6 +182,23 @@ fn data_of_another_cluster_is_refused_until_it_is_moved_aside() {
     wait_until_healthy(&agent);
 }
 
+/// A mistyped directory would stay empty, so that the creator would create the cluster at each start.
+#[test]
+fn command_refuses_a_data_directory_that_does_not_exist() {
+    let dir = TestDir::new();
+    let mistyped = dir.0.join("my-sever");
+    let agent = AgentProcess::start(&[]);
+
+    let output = run_cli_on(&agent, &format!("peers --data-dir {}", mistyped.display()));
+
+    assert_eq!(output.code, 64, "{output:?}");
+    assert!(
+        output.stderr.contains("my-sever is not a directory"),
+        "{output:?}"
+    );
+    assert!(!mistyped.exists());
+}
+
 #[test]
 fn half_an_identity_is_a_bad_request() {
     let agent = AgentProcess::start(&["--bootstrap-expect", "1"]);

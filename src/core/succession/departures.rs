@@ -126,17 +126,16 @@ pub(super) fn proof_of_departure(voter: NodeId, policy: &Policy<'_>) -> Option<D
         .filter_map(|other| Notes::of(other).gone.remove(&voter))
         .filter(|departure| *departure != Departure::Unlisted);
     let host = policy.hosts.host_of(&voter);
-    let shown_by = |agent: &Member| match member {
-        Some(_) => Departure::shown_by(agent, member, host),
-        None => is_on_stored_host(agent, voter, policy).then_some(Departure::NewAgent),
-    };
+    let shown_by = |agent: &Member| evidence_from(agent, voter, policy);
     let mut present = Departure::in_gossip(voter, host, membership)
         .or_else(|| membership.active().find_map(shown_by));
 
     // The server may have outlived its agent, so a full seat waits until that server has spoken.
     let is_data_in_doubt = matches!(present, Some(Departure::NewAgent | Departure::Namesake))
         && policy.is_full(&voter);
-    let is_empty_successor = |agent: &Member| has_empty_server(agent) && shown_by(agent).is_some();
+    let is_empty_successor = |agent: &Member| {
+        agent.bootstrap.attestation == Attestation::Empty && shown_by(agent).is_some()
+    };
     if is_data_in_doubt && !membership.active().any(is_empty_successor) {
         present = None;
     }
@@ -145,6 +144,18 @@ pub(super) fn proof_of_departure(voter: NodeId, policy: &Policy<'_>) -> Option<D
     strongest
         .permits(Consequence::MoveSeat)
         .then_some(strongest)
+}
+
+/// Returns the evidence that `agent` has taken the place of `voter` on its host.
+pub(super) fn evidence_from(
+    agent: &Member,
+    voter: NodeId,
+    policy: &Policy<'_>,
+) -> Option<Departure> {
+    match policy.membership.members.get(&voter) {
+        Some(member) => Departure::shown_by(agent, Some(member), policy.hosts.host_of(&voter)),
+        None => is_on_stored_host(agent, voter, policy).then_some(Departure::NewAgent),
+    }
 }
 
 /// Returns true if `agent` is new, and runs at the stored instance and address of `voter`, which gossip has forgotten.
@@ -156,11 +167,6 @@ fn is_on_stored_host(agent: &Member, voter: NodeId, policy: &Policy<'_>) -> bool
         && instance == ReservedTag::Instance.of(&agent.tags)
         && last_ip == Some(agent.addr.ip())
         && !policy.list.voters.contains(&agent.id)
-}
-
-/// Returns true if the server of `agent` has said that it has no data, or has asked for a seat without reporting any.
-pub(super) fn has_empty_server(agent: &Member) -> bool {
-    agent.bootstrap.attestation == Attestation::Empty || Notes::of(agent).has_empty_server
 }
 
 /// Returns true if a cloud's last answer has the instance of `voter`, whose seat has `last_ip`. Other providers also

@@ -8,15 +8,17 @@ use std::time::{Duration, Instant};
 
 use super::{
     content::Content,
-    departures::{is_listed_as_running, proof_of_departure, was_at},
+    departures::{evidence_from, is_listed_as_running, proof_of_departure, was_at},
     evidence::Departure,
     identity::{DataIdentity, Refusal},
     notes::Notes,
     peers::Seating,
     policy::{Policy, seeks_vote},
+    renewal::LISTING_DELAY,
     seats::{Heir, Seat},
 };
 use crate::{
+    bootstrap::Attestation,
     membership::{Member, MemberStatus, ReservedTag},
     node::NodeId,
 };
@@ -43,11 +45,39 @@ impl Policy<'_> {
             return Some(heir(host, seat.ordinal));
         }
 
-        let announced = self.unseated_hosts().find_map(|host| {
+        self.unseated_hosts().find_map(|host| {
             let ordinal = Notes::of(host).heir_of?;
             self.is_open_to(seat, ordinal).then(|| heir(host, ordinal))
-        });
-        announced.or_else(|| Some(heir(self.asker_on_host_of(seat)?, seat.ordinal)))
+        })
+    }
+
+    /// Returns the heir of `voter`, if that is down.
+    pub(super) fn heir_of_missing(&self, voter: NodeId) -> Option<NodeId> {
+        if self.is_live(&voter) {
+            return None;
+        }
+        Some(self.heir_of(self.seats.entry_of(voter)?)?.agent)
+    }
+
+    /// Returns the full seat at whose address the new `agent` runs, while its server has not said whether it has that data.
+    pub(super) fn seat_in_doubt(&self, agent: &Member) -> Option<&Seat> {
+        let has_spoken =
+            self.is_full(&agent.id) || agent.bootstrap.attestation == Attestation::Empty;
+        if has_spoken || self.seats.entry_of(agent.id).is_some() {
+            return None;
+        }
+
+        self.seats.occupied().find(|seat| {
+            was_at(seat.holder, seat.ip, agent.addr, self.membership)
+                && self.is_full(&seat.holder)
+                && proof_of_departure(seat.holder, self).is_none()
+                && !self.is_agreed_gone(&seat.holder)
+        })
+    }
+
+    /// Returns true if `seat` is full, or is reserved for data.
+    pub(super) fn has_data(&self, seat: &Seat) -> bool {
+        seat.is_reserved() || (!seat.is_vacant && self.is_full(&seat.holder))
     }
 
     /// Returns the seat that `agent` inherits, with its ordinal there.
@@ -60,13 +90,11 @@ impl Policy<'_> {
 
     /// Returns a waiting host that has data, while no seat has any or has an heir. It outranks every holder.
     pub(super) fn stranded_copy(&self) -> Option<NodeId> {
-        let has_data =
-            |seat: &Seat| seat.is_reserved() || (!seat.is_vacant && self.is_full(&seat.holder));
         let seats = &self.seats.entries;
         if !self.bootstrap.has_report_about(self.cluster_id)
             || seats
                 .iter()
-                .any(|seat| has_data(seat) || self.heir_of(seat).is_some())
+                .any(|seat| self.has_data(seat) || self.heir_of(seat).is_some())
         {
             return None;
         }
@@ -102,23 +130,7 @@ impl Policy<'_> {
             return seat.is_vacant || seat.content == Content::Lost || !self.is_live(&seat.holder);
         }
 
-        let has_other_data = seat.is_reserved() || (!seat.is_vacant && self.is_full(&seat.holder));
-        seat.former == Some(ordinal) && !has_other_data
-    }
-
-    /// Returns a new agent on the host of a full seat, if a plain request has asked it for a seat. That request does not
-    /// say whether the data is still there, so the agent goes on as the same member until its server says otherwise.
-    fn asker_on_host_of(&self, seat: &Seat) -> Option<&Member> {
-        let departure = proof_of_departure(seat.holder, self)?;
-        let is_same_host = matches!(departure, Departure::NewAgent | Departure::Namesake);
-        if !is_same_host || seat.is_vacant || !self.is_full(&seat.holder) {
-            return None;
-        }
-
-        self.unseated_hosts().find(|host| {
-            Notes::of(host).has_empty_server
-                && was_at(seat.holder, seat.ip, host.addr, self.membership)
-        })
+        seat.former == Some(ordinal) && !self.has_data(seat)
     }
 
     fn has_free_seat(&self) -> bool {
@@ -138,7 +150,7 @@ impl Seating<'_> {
     /// Fails if the data belongs to another cluster, if its member may still run elsewhere, or if later data has filled
     /// its seat.
     pub(super) fn claim(&self, now: Instant) -> Result<Option<u32>, Refusal> {
-        let Some(ordinal) = self.ordinal_of_local_data()? else {
+        let Some(ordinal) = self.ordinal_of_local_data(now)? else {
             return Ok(None);
         };
         let Some(seat) = self.seats.home_of(ordinal) else {
@@ -173,18 +185,18 @@ impl Seating<'_> {
     fn claim_without_seat(&self, ordinal: u32) -> Result<Option<u32>, Refusal> {
         let policy = &self.policy;
         let creation = self.seats.creation;
-        let is_other_full = |seat: &Seat| {
-            seat.holder != self.me
-                && (seat.is_reserved() || (!seat.is_vacant && policy.is_full(&seat.holder)))
-        };
+        let is_other_full = |seat: &Seat| seat.holder != self.me && policy.has_data(seat);
         let creator = creation
             .creator
             .and_then(|creator| self.seats.entry_of(creator));
         let is_given_up = creation.is_forced && creator.is_some_and(|seat| !seat.has_had_data());
+        let is_replaced = is_given_up || self.seats.entries.iter().any(is_other_full);
+        // A later list, which this agent has yet to learn, may have given out that ordinal.
+        let is_from_later_list = ordinal > self.seats.highest_ordinal;
 
-        if !policy.has_live_majority() {
+        if !policy.has_live_majority() || (is_replaced && is_from_later_list) {
             Err(Refusal::Unknown(ordinal))
-        } else if is_given_up || self.seats.entries.iter().any(is_other_full) {
+        } else if is_replaced {
             Err(Refusal::Replaced(ordinal))
         } else {
             Ok(self.seats.entry_of(self.me).map(|_seat| ordinal))
@@ -206,6 +218,25 @@ impl Seating<'_> {
             && holder.is_some_and(|holder| holder.status == MemberStatus::Alive)
     }
 
+    /// Returns the next time at which [`Self::claim`] may change without any news.
+    pub(super) fn claim_changes_at(&self, now: Instant) -> Option<Instant> {
+        let Err(Refusal::HolderMayRun { ordinal, .. }) = self.claim(now) else {
+            let (_, inherits_at) = self.seat_of_plain_request()?;
+            return (now < inherits_at).then_some(inherits_at);
+        };
+
+        let holder = self.seats.home_of(ordinal)?.holder;
+        let is_copy_at = self.intent.presented_at.map(|at| at + MOVE_TIME);
+        let times = [self.policy.replaceable_at(holder), is_copy_at];
+        times.into_iter().flatten().filter(|at| now < *at).min()
+    }
+
+    /// Returns the full seat that was last held at this host's address, while the local server has reported nothing.
+    pub(super) fn own_seat_in_doubt(&self) -> Option<&Seat> {
+        let me = self.view.membership.members.get(&self.me)?;
+        self.policy.seat_in_doubt(me)
+    }
+
     /// Returns true if this host has the address at which the holder of `seat` last ran.
     pub(super) fn is_on_host_of(&self, seat: &Seat) -> bool {
         let membership = self.view.membership;
@@ -213,7 +244,7 @@ impl Seating<'_> {
         me.is_some_and(|me| was_at(seat.holder, seat.ip, me.addr, membership))
     }
 
-    fn ordinal_of_local_data(&self) -> Result<Option<u32>, Refusal> {
+    fn ordinal_of_local_data(&self, now: Instant) -> Result<Option<u32>, Refusal> {
         let known = self.view.cluster.id;
 
         match self.presented.map(|presented| presented.identity) {
@@ -227,16 +258,46 @@ impl Seating<'_> {
             }),
             None if self.seats.entry_of(self.me).is_some() => Ok(None),
             None => {
-                let is_own_server = |holder| {
-                    holder != self.me
-                        && self.view.bootstrap.current_agent_of(holder, known) == self.me
-                };
-                let mut seats = self.seats.entries.iter();
-                Ok(seats
-                    .find(|seat| is_own_server(seat.holder))
-                    .map(|seat| seat.ordinal))
+                let by_request = self.seat_of_plain_request().filter(|(_, at)| *at <= now);
+                let seat = self
+                    .seat_of_same_server()
+                    .or(by_request.map(|(seat, _)| seat));
+                Ok(seat.map(|seat| seat.ordinal))
             }
         }
+    }
+
+    /// Returns the seat of an earlier agent whose server has reported under the same id as the local one.
+    fn seat_of_same_server(&self) -> Option<&Seat> {
+        let cluster_id = self.view.cluster.id;
+        self.seats.entries.iter().find(|seat| {
+            seat.holder != self.me
+                && self
+                    .view
+                    .bootstrap
+                    .current_agent_of(seat.holder, cluster_id)
+                    == self.me
+        })
+    }
+
+    /// Returns the full seat of this host's earlier agent, if a plain request has asked for a seat, and the time from which
+    /// this agent inherits it. That request does not say whether the data is still there, so the server stays the same
+    /// member until it says otherwise.
+    fn seat_of_plain_request(&self) -> Option<(&Seat, Instant)> {
+        if !self.intent.has_asked || self.view.bootstrap.attestation() != Attestation::Silent {
+            return None;
+        }
+
+        let seat = self.own_seat_in_doubt()?;
+        let me = self.view.membership.members.get(&self.me)?;
+        // A cloud first lists a new host at a reused address under the old instance.
+        let is_in_cloud = evidence_from(me, seat.holder, &self.policy)? == Departure::NewAgent;
+        let delay = if is_in_cloud {
+            LISTING_DELAY
+        } else {
+            Duration::ZERO
+        };
+        Some((seat, self.policy.started + delay))
     }
 
     /// Returns true if nothing suggests that the server of `seat`, whose agent is down, still runs.

@@ -48,7 +48,9 @@ pub enum Refusal {
          the server joins as a new member"
     )]
     Replaced(u32),
-    #[error("no known seat has the data of member {0}, and most voters are out of reach")]
+    #[error(
+        "no seat that this agent knows has had the data of member {0}: mount the right volume, or see `chronik-agent status`"
+    )]
     Unknown(u32),
 }
 

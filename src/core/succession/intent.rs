@@ -2,7 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use super::{notes::Notes, policy::Policy, schedule::Proposal, seats::Creation};
+use super::{
+    departures::evidence_from, notes::Notes, policy::Policy, schedule::Proposal, seats::Creation,
+};
 use crate::{
     bootstrap::DataLoss,
     membership::{Member, MemberStatus},
@@ -109,7 +111,7 @@ impl Intent {
             let weakest = holders.max_by_key(|holder| !policy.is_live(holder));
             return policy.next_step(me, weakest);
         }
-        if policy.keeps_vacancies_for_data() {
+        if policy.keeps_vacancies_for_data() || self.may_become_heir(me, policy) {
             return None;
         }
 
@@ -136,6 +138,16 @@ impl Intent {
         };
         proposal.turn += turn_among(me, policy.membership.active_servers(), policy);
         Some(proposal)
+    }
+
+    /// Returns true if this host may have the data of a seat, which must not start under the ordinal of another.
+    fn may_become_heir(&self, me: NodeId, policy: &Policy<'_>) -> bool {
+        let Some(own) = policy.membership.members.get(&me) else {
+            return false;
+        };
+        policy.seat_in_doubt(own).is_some_and(|seat| {
+            !self.server.has_asked || evidence_from(own, seat.holder, policy).is_some()
+        })
     }
 
     fn removal_of_surplus(&self, me: NodeId, policy: &Policy<'_>) -> Option<Proposal> {

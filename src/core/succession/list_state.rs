@@ -46,6 +46,8 @@ pub struct ListState {
     pub full: BTreeSet<NodeId>,
     /// Those of them that may have the last copy, because no other live voter has one.
     pub last_copies: BTreeSet<NodeId>,
+    /// The hosts for whose data a vacant seat is reserved.
+    pub awaited_heirs: Vec<NodeId>,
     /// The instances of the missing voters, which gossip may have forgotten.
     pub missing_instances: BTreeMap<NodeId, String>,
 }

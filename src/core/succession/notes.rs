@@ -61,8 +61,8 @@ pub(super) struct Notes {
     pub(super) is_retiring: bool,
     /// True if this host is new, and the platform does not list it yet.
     pub(super) awaits_listing: bool,
-    /// True if this host has no seat, and its server has asked for one without reporting data.
-    pub(super) has_empty_server: bool,
+    /// True if this new agent is at a full seat's address, and its server has asked for a seat without reporting data.
+    pub(super) has_asked: bool,
     /// What keeps this agent from starting a new list.
     pub(super) obstacle: Option<Obstacle>,
 }
@@ -103,8 +103,8 @@ impl Notes {
         if self.awaits_listing {
             words.push("awaits_listing".to_owned());
         }
-        if self.has_empty_server {
-            words.push("empty_server".to_owned());
+        if self.has_asked {
+            words.push("asked".to_owned());
         }
         words.extend(self.obstacle.as_ref().map(encode_obstacle));
 
@@ -133,7 +133,7 @@ impl Notes {
                 "keeps_voters" => notes.keeps_voters = true,
                 "retiring" => notes.is_retiring = true,
                 "awaits_listing" => notes.awaits_listing = true,
-                "empty_server" => notes.has_empty_server = true,
+                "asked" => notes.has_asked = true,
                 _ => notes.obstacle = decode_obstacle(key, value).or(notes.obstacle),
             }
         }
@@ -184,7 +184,7 @@ mod tests {
             format!("unlisted_member={id}"),
             "silent_host=aws:i-1".to_owned(),
             "started awaits_creator heir_of=7 refused=in_use".to_owned(),
-            "empty_server".to_owned(),
+            "asked".to_owned(),
             "voters_may_return".to_owned(),
             "hosts_changed".to_owned(),
             "no_inventory".to_owned(),

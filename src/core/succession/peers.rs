@@ -70,6 +70,10 @@ pub enum NoPeers {
         "this host holds no seat, and asks for none: start its agent with --bootstrap-expect {0}"
     )]
     SeeksNoSeat(usize),
+    #[error(
+        "a server with data has run at this address: to get a seat sooner, report whether this one has data"
+    )]
+    Unreported,
     #[error("the address of seat {0} is unknown: bring back its holder, or replace it")]
     UnknownAddress(u32),
     #[error("the voters are agreeing on this host's seat")]
@@ -345,10 +349,12 @@ impl Seating<'_> {
     fn reason_for_no_seat(&self) -> NoPeers {
         if !self.policy.seeks_vote(&self.me) {
             NoPeers::SeeksNoSeat(self.policy.target_size)
-        } else if self.policy.has_live_majority() {
-            NoPeers::NoSeat(self.policy.target_size)
-        } else {
+        } else if !self.policy.has_live_majority() {
             NoPeers::NoQuorum
+        } else if self.own_seat_in_doubt().is_some() {
+            NoPeers::Unreported
+        } else {
+            NoPeers::NoSeat(self.policy.target_size)
         }
     }
 

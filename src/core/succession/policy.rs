@@ -110,8 +110,8 @@ impl Policy<'_> {
             if self.has_surplus() {
                 return self.surplus_voters().contains(removed);
             }
-            return !self.has_vacancy()
-                && self.replaceable_at(*removed).is_some_and(|at| at <= now);
+            let is_needed = !self.has_vacancy() || self.heir_of_missing(*removed).is_some();
+            return is_needed && self.replaceable_at(*removed).is_some_and(|at| at <= now);
         }
         if let Some(added) = next.difference(&self.list.voters).next() {
             return self.has_room() && self.may_join(*added);
@@ -135,8 +135,10 @@ impl Policy<'_> {
             return None;
         }
 
+        // An heir needs the seat of its data, and no other.
+        let is_heir = predecessor.and_then(|voter| self.heir_of_missing(voter)) == Some(successor);
         let mut next = self.list.voters.clone();
-        if self.has_room() {
+        if self.has_room() && !is_heir {
             next.insert(successor);
             return Some(Proposal {
                 voters: next,
@@ -184,7 +186,7 @@ impl Policy<'_> {
     }
 
     /// Returns true if a majority takes `id` for permanently gone, and is willing to replace it.
-    fn is_agreed_gone(&self, id: &NodeId) -> bool {
+    pub(super) fn is_agreed_gone(&self, id: &NodeId) -> bool {
         let notes = self.live_voters().map(Notes::of);
         let consents = notes.filter(|notes| !notes.keeps_voters && notes.gone.contains_key(id));
         !self.is_live(id) && consents.count() > self.list.voters.len() / 2

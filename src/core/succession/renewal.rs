@@ -31,7 +31,7 @@ const INVENTORY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time allowed for a round trip to every host, with a write to its disk.
 const ROLL_CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time after which the platform would have listed a new host, if that still existed. EC2 can be 30 s late.
-const LISTING_DELAY: Duration = Duration::from_secs(45);
+pub(super) const LISTING_DELAY: Duration = Duration::from_secs(45);
 
 /// The reason why an operator cannot start a new list on this agent.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -4,10 +4,10 @@
 //! facts or the providers' present answer, so that a restart of the agents changes no result.
 
 use super::{
-    departures::{has_empty_server, is_listed_as_running, may_be_in_cloud, was_at},
+    departures::{is_listed_as_running, may_be_in_cloud},
+    notes::Notes,
     peers::Seating,
     renewal::RenewalRefused,
-    seats::Seat,
     voter_list::Voters,
 };
 use crate::{membership::Member, node::NodeId};
@@ -37,8 +37,8 @@ impl Seating<'_> {
             return Err(RenewalRefused::NoListing);
         }
 
-        let mut seats = self.seats.occupied();
-        match seats.find_map(|seat| self.possible_heir(seat)) {
+        let mut hosts = self.view.membership.active_servers();
+        match hosts.find(|host| self.may_have_unreported_data(host)) {
             Some(agent) => Err(RenewalRefused::UnreportedServer(agent.name.to_string())),
             None => Ok(()),
         }
@@ -79,22 +79,9 @@ impl Seating<'_> {
         is_listed_as_running(voter, last_ip, &self.policy, self.view)
     }
 
-    /// Returns a new agent at the address of a full seat, if its server has not said yet whether it has that data.
-    fn possible_heir(&self, seat: &Seat) -> Option<&Member> {
-        let policy = &self.policy;
-        let is_data_missing = policy.is_full(&seat.holder)
-            && !policy.is_live(&seat.holder)
-            && policy.heir_of(seat).is_none();
-        if !is_data_missing {
-            return None;
-        }
-
-        let membership = self.view.membership;
-        membership.active_servers().find(|agent| {
-            was_at(seat.holder, seat.ip, agent.addr, membership)
-                && !policy.list.voters.contains(&agent.id)
-                && !policy.is_full(&agent.id)
-                && !has_empty_server(agent)
-        })
+    /// Returns true if `host` may have the data of a seat without an heir, and its server has not spoken at all.
+    fn may_have_unreported_data(&self, host: &Member) -> bool {
+        let seat = self.policy.seat_in_doubt(host);
+        seat.is_some_and(|seat| self.policy.heir_of(seat).is_none()) && !Notes::of(host).has_asked
     }
 }

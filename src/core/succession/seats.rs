@@ -258,7 +258,7 @@ impl Seats {
 
     /// Returns the entry of the voter `id`, even if that still waits for a seat.
     pub(super) fn entry_of(&self, id: NodeId) -> Option<&Seat> {
-        self.occupied().find(|seat| seat.holder == id)
+        self.entries.get(self.position_of(id)?)
     }
 
     /// Returns the seat in which the data with this `ordinal` is, or last was.

@@ -24,6 +24,7 @@ impl Succession {
         state.replace_after = self.intent.replace_after;
         state.has_had_server = view.has_had_server;
         state.data_problem = seating.data_problem(now);
+        state.awaited_heirs = policy.awaited_heirs().collect();
 
         for voter in policy.holders() {
             if policy.is_full(&voter) {

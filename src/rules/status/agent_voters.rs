@@ -192,8 +192,20 @@ pub(super) fn vacancy(situation: &Situation<'_>) -> Option<Problem> {
         "the cluster has {} of its {target} voters",
         cluster.voters.len()
     );
-    let waiting = candidates(facts, cluster).into_iter().next();
-    let advice = match waiting.and_then(|host| Command::add_voter(facts, host.id)) {
+    let waiting = candidates(facts, cluster);
+    let heirs = &facts.roster.list.awaited_heirs;
+    if let Some(heir) = waiting.iter().find(|host| heirs.contains(&host.id)) {
+        let fix = format!(
+            "wait a few seconds, until {} has the seat of its data",
+            heir.name
+        );
+        return Some(Problem::new(Code::BelowTarget, None, message).with_fix(fix));
+    }
+
+    let advice = match waiting
+        .first()
+        .and_then(|host| Command::add_voter(facts, host.id))
+    {
         Some(command) => command.only_if("if this persists"),
         None => Advice::Text(
             "start a new host like the others, or lower --bootstrap-expect on every voter"

@@ -74,15 +74,7 @@ pub(crate) async fn leave_for_good(State(api): State<Api>) -> Result<Response, P
     }
 
     // The announcement frees the seat, so this check comes before it. It is repeated below, because two may leave at once.
-    let snapshot = handle.snapshot();
-    if snapshot
-        .roster
-        .list
-        .last_copies
-        .contains(&snapshot.about.id)
-    {
-        return Err(Problem::conflict(&LAST_COPY));
-    }
+    refuse_last_copy(&handle.snapshot())?;
 
     let mut retirement = Retirement::announce(handle);
     let is_known = |snapshot: &Snapshot| {
@@ -96,14 +88,7 @@ pub(crate) async fn leave_for_good(State(api): State<Api>) -> Result<Response, P
         .ok();
 
     let snapshot = handle.snapshot();
-    if snapshot
-        .roster
-        .list
-        .last_copies
-        .contains(&snapshot.about.id)
-    {
-        return Err(Problem::conflict(&LAST_COPY));
-    }
+    refuse_last_copy(&snapshot)?;
     if would_end_quorum(&snapshot) {
         return Err(Problem::conflict(
             &"this would end the quorum permanently, because too few other voters stay; \
@@ -113,6 +98,14 @@ pub(crate) async fn leave_for_good(State(api): State<Api>) -> Result<Response, P
 
     retirement.is_final = true;
     leave(State(api.clone())).await
+}
+
+fn refuse_last_copy(snapshot: &Snapshot) -> Result<(), Problem> {
+    let last_copies = &snapshot.roster.list.last_copies;
+    if last_copies.contains(&snapshot.about.id) {
+        return Err(Problem::conflict(&LAST_COPY));
+    }
+    Ok(())
 }
 
 /// Returns true if the quorum needs this host's vote. With `--replace-voters`, a handover or a new list may still save it.

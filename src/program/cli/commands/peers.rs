@@ -30,7 +30,7 @@ const SERVER_NAME: &str = "server";
 pub(crate) struct PeersArgs {
     #[command(flatten)]
     at: ApiFlags,
-    /// The server's data directory, in which any file or subdirectory counts as data [default: only look]
+    /// The server's existing data directory, in which any file or subdirectory counts as data [default: only look]
     ///
     /// The cluster id and the ordinal are kept there, in `.chronik-seat.json`. Without this flag, the agent records nothing, and no server may start on the answer.
     #[arg(long, value_name = "DIR")]
@@ -48,27 +48,38 @@ pub(crate) struct PeersArgs {
     timeout: Option<Duration>,
 }
 
+struct Answer {
+    peers: Peers,
+    /// True if the directory had files, but no identity.
+    has_unidentified_data: bool,
+}
+
 pub(crate) async fn run(args: &PeersArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
     let mut waiting = WaitProgress::new(args.timeout, output);
 
-    let mut is_unidentified = false;
-    let peers = loop {
+    if let Some(dir) = args.data_dir.as_deref().filter(|dir| !dir.is_dir()) {
+        return Err(CliError::Usage(format!(
+            "--data-dir {} is not a directory: give the one in which the server keeps its data, and \
+             create it before the first start",
+            dir.display()
+        )));
+    }
+
+    let Answer {
+        peers,
+        has_unidentified_data,
+    } = loop {
         let answer = match &args.data_dir {
             Some(dir) => {
                 waiting
-                    .report_during(take_seat(
-                        &client,
-                        dir,
-                        args.report_later,
-                        &mut is_unidentified,
-                    ))
+                    .report_during(take_seat(&client, dir, args.report_later))
                     .await
             }
             None => waiting.report_during(look(&client)).await,
         };
         match answer {
-            Ok(peers) => break peers,
+            Ok(answer) => break answer,
             Err(error) if args.data_dir.is_none() && args.timeout.is_none() => return Err(error),
             Err(CliError::Client(ClientError::Refused {
                 status: 503,
@@ -101,7 +112,7 @@ pub(crate) async fn run(args: &PeersArgs, output: &mut Output<'_>) -> Result<Out
             .await;
     };
 
-    if is_unidentified {
+    if has_unidentified_data {
         waiting.note(UNIDENTIFIED_DATA);
     }
     let text = match args.port {
@@ -112,20 +123,17 @@ pub(crate) async fn run(args: &PeersArgs, output: &mut Output<'_>) -> Result<Out
     Ok(Outcome::Done)
 }
 
-async fn look(client: &Client) -> Result<Peers, CliError> {
+async fn look(client: &Client) -> Result<Answer, CliError> {
     let mut peers: Peers = client.get_json("/v1/peers?look=true").await?;
     peers.create = false;
-    Ok(peers)
+    Ok(Answer {
+        peers,
+        has_unidentified_data: false,
+    })
 }
 
 /// Reports what is in `dir` now, because its volume may be mounted at any time, and prepares the server's start.
-/// `is_unidentified` is set if there is data without an identity.
-async fn take_seat(
-    client: &Client,
-    dir: &Path,
-    report_later: bool,
-    is_unidentified: &mut bool,
-) -> Result<Peers, CliError> {
+async fn take_seat(client: &Client, dir: &Path, report_later: bool) -> Result<Answer, CliError> {
     let data = DataDir::generic(None, dir, &[], SERVER_NAME)?;
     let found = data.inspect()?;
     let request = if found.has_state {
@@ -136,7 +144,6 @@ async fn take_seat(
             ..PeersRequest::default()
         }
     };
-    *is_unidentified = request.has_state && request.ordinal.is_none();
     let peers: Peers = client.post_slow("/v1/peers", &request).await?;
 
     let identity = DataIdentity {
@@ -152,7 +159,10 @@ async fn take_seat(
             .post_slow("/v1/peers", &report_of_data(Some(identity)))
             .await?;
     }
-    Ok(peers)
+    Ok(Answer {
+        peers,
+        has_unidentified_data: request.has_state && request.ordinal.is_none(),
+    })
 }
 
 fn report_of_data(identity: Option<DataIdentity>) -> PeersRequest {

@@ -130,6 +130,20 @@ fn replaced_data_starts_again_if_it_is_all_that_is_left_until_an_operator_gives_
     }
 }
 
+/// The agents may have been restored from a backup, so the data must not be moved aside.
+#[test]
+fn ordinal_that_the_seats_have_never_had_is_not_called_replaced() {
+    let mut group = with_data(default_group(0));
+    let mut later = look(&mut group, FOUNDERS[0]).unwrap();
+    later.ordinal = 4;
+    let host = group.launch(1)[0];
+
+    assert_eq!(
+        start(&mut group, host, Some(&later)),
+        Err(Refusal::Unknown(4).into())
+    );
+}
+
 #[test]
 fn data_of_another_cluster_is_refused_and_blocks_the_creation() {
     let foreign = look(&mut default_group(1), FOUNDERS[0]).unwrap();

@@ -9,7 +9,11 @@ use chronik_core::{
 };
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
-use super::{Cluster, Encryption, FOUNDERS, SECOND, defaults::confirm_termination, group::Group};
+use super::{
+    Cluster, Encryption, FOUNDERS, SECOND,
+    defaults::{confirm_termination, list_only_running_hosts, restart_with_expect},
+    group::Group,
+};
 use crate::{
     support::seed_count,
     world::{HostIndex, Simulation},
@@ -373,6 +377,75 @@ fn plain_request_at_a_reused_address_gets_a_new_ordinal() {
 
     assert!(!creates(&mut group, host));
     assert_eq!(look(&mut group, host).unwrap().ordinal, 4);
+}
+
+/// No listing has shown yet that the new host at a lost voter's address is another instance.
+#[test]
+fn plain_request_lets_an_operator_renew_the_list_at_once() {
+    let [survivor, reinstalled, lost] = FOUNDERS;
+    let mut group = group_with_running_servers();
+    group.terminate(&[lost]);
+    reinstall_agents(&mut group, &[reinstalled]);
+    list_only_running_hosts(&mut group);
+    group.run_for(15 * SECOND);
+
+    assert!(ask(&mut group, reinstalled).is_err());
+    group.run_for(SECOND);
+
+    let world = &mut group.cluster.world;
+    assert_eq!(
+        world.drive_machine(survivor, |machine, now| machine.renew_voters(now)),
+        Ok(true)
+    );
+}
+
+/// Two more seats are vacant, and the server beside the new agent reports its data late.
+#[test]
+fn new_agent_on_the_host_of_a_full_seat_takes_no_other_seat() {
+    let heir = FOUNDERS[0];
+    let mut group = group_with_running_servers();
+    let before = look(&mut group, heir).unwrap();
+    for host in FOUNDERS {
+        restart_with_expect(&mut group, host, 5);
+    }
+
+    reinstall_agents(&mut group, &[heir]);
+    group.run_for(30 * SECOND);
+    assert_eq!(look(&mut group, heir), Err(NoPeers::Unreported));
+
+    report_data_of(&mut group, heir, &before);
+    group.run_for(10 * SECOND);
+    assert_eq!(look(&mut group, heir), Ok(before));
+    assert_eq!(group.cluster.world.quorum(heir).voters, 3);
+}
+
+/// The server reports once, while the old agent has only just failed, and nothing happens afterwards.
+#[test]
+fn moved_data_gets_its_seat_without_another_request() {
+    let old = FOUNDERS[2];
+    let mut group = group_with_running_servers();
+    let before = look(&mut group, old).unwrap();
+    let new = group.launch(1)[0];
+    group.run_for(100 * SECOND);
+
+    let old_report = server_report(&group, old, Data::Present);
+    group.terminate(&[old]);
+    list_only_running_hosts(&mut group);
+    let report = SeatReport {
+        report: old_report,
+        identity: None,
+        is_start: false,
+    };
+    send(&mut group, new, report).unwrap();
+    group.run_for(12 * SECOND);
+
+    let answer = look(&mut group, FOUNDERS[0]).unwrap();
+    let seat = answer
+        .peers
+        .iter()
+        .find(|peer| peer.ordinal == before.ordinal)
+        .unwrap();
+    assert_eq!(seat.ip, Simulation::addr_of(new).ip());
 }
 
 #[test]
