@@ -108,6 +108,7 @@ fn snapshot(
             directives: vec![],
             holders: [].into(),
             admits: None,
+            own_data: None,
         }),
         server: None,
         discovery: Arc::new(Discovery::default()),

@@ -850,6 +850,11 @@ impl Bootstrap {
         }
     }
 
+    /// Returns what this agent has last published about its server's data.
+    pub(crate) fn own_data_claim(&self) -> Option<&ServerDataClaim> {
+        self.paxos.record().own_data_claim()
+    }
+
     /// Returns the stored report of a server that starts from its peers. Such a server reports only when it starts.
     pub(crate) fn stored_report(&self) -> Option<ServerReport> {
         let record = self.paxos.record();

@@ -202,6 +202,7 @@ impl Machine {
             directives: bootstrap.directives(),
             holders: bootstrap.holders().clone(),
             admits: bootstrap.admits(),
+            own_data: bootstrap.own_data_claim().cloned(),
         }
     }
 
@@ -340,6 +341,10 @@ impl Machine {
     /// the server has restarted or its counter went backwards, the last counter from before is stored first, so that a
     /// restore from backup can be detected.
     fn record_server_report(&mut self, report: ServerReport, now: Instant) -> ServerReport {
+        if former_host::is_data_waiting(&self.bootstrap, &self.membership) {
+            self.server.hasten_record(now);
+        }
+
         let (before, report) = self.server.record_report(report, now);
         if let Some(before) = before {
             self.bootstrap.server_attests(before, now);
@@ -717,9 +722,9 @@ impl Machine {
         self.change_intent(|intent| intent.replace_after = timeout);
     }
 
-    /// Announces that this node will not return after its leave, or withdraws that.
-    pub fn set_retiring(&mut self, is_retiring: bool) {
-        self.change_intent(|intent| intent.is_retiring = is_retiring);
+    /// Asks the voters to let this host take its server out of service, or withdraws that. The roster has their answer.
+    pub fn set_going(&mut self, going: Option<crate::succession::Going>) {
+        self.change_intent(|intent| intent.going = going);
     }
 
     /// Tells the succession whether maintenance mode is on, during which no voter is replaced automatically.

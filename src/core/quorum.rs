@@ -545,6 +545,7 @@ mod tests {
             directives: vec![],
             holders: BTreeMap::new(),
             admits: None,
+            own_data: None,
         }
     }
 

@@ -12,6 +12,7 @@
 //! - `seats` orders and numbers the voters, `content` says which of them have data, and `heirs` returns data to its seat.
 //!   `creator` chooses the host that creates the server's cluster. `peers`, `seat_changes` and `data_problem` apply these
 //!   to one node's view.
+//! - `copies` says whether a host may go, and `going` marks its seat before it does.
 //! - `renewal` starts a new list without a live majority, from the inventories that `operator/cloud/inventory` takes.
 //!   `restart` does so on an operator's word, or if only the agents' state was lost.
 //! - `voter_hosts` remembers the current voters' instances for that, and nothing about earlier ones.
@@ -23,10 +24,12 @@ mod abandoned;
 mod announcement;
 mod consensus;
 mod content;
+mod copies;
 mod creator;
 mod data_problem;
 mod departures;
 mod evidence;
+mod going;
 mod heirs;
 mod identity;
 mod inquiry;
@@ -73,9 +76,10 @@ use self::{
 };
 pub use self::{
     announcement::{announced_ip, announced_voters},
+    copies::{Copies, Going, Holder, Incomplete, MustStay},
     creator::Asker,
     data_problem::DataProblem,
-    departures::{has_quorum_after_retirements, is_retirement_known},
+    departures::is_retirement_known,
     evidence::{Consequence, Departure, digest},
     identity::{DataIdentity, Refusal, RefusalKind, SeatReport},
     intent::{Participation, SuccessionRequest},
@@ -176,8 +180,8 @@ pub(crate) struct Succession {
     renewal: Option<Renewal>,
     /// Set while this node announces that it is too new to be listed.
     new_until: Option<Instant>,
-    /// When the local data's claim to a seat must be checked again.
-    claim_changes_at: Option<Instant>,
+    /// When the local data's claim to a seat, or the mark of this host's seat, must be checked again.
+    recheck_at: Option<Instant>,
 }
 
 impl Succession {
@@ -200,7 +204,7 @@ impl Succession {
             inquiry: Inquiry::default(),
             renewal: None,
             new_until: None,
-            claim_changes_at: None,
+            recheck_at: None,
         }
     }
 
@@ -400,6 +404,7 @@ impl Succession {
             || policy.live_voters().count() < policy.list.voters.len();
         let history = view.bootstrap.start_history(view.cluster.id);
         let claim = seating.claim(now);
+        let is_retiring = seating.is_retiring();
 
         let notes = Notes {
             has_polled: is_voter && history.is_some_and(StartHistory::has_given_decision),
@@ -408,10 +413,13 @@ impl Succession {
                 && !seating.seats.creation.may_have_data,
             has_asked: self.intent.server.has_asked && seating.own_seat_in_doubt().is_some(),
             refusal: claim.as_ref().err().and_then(Refusal::kind),
-            heir_of: claim.ok().flatten().filter(|_ordinal| !is_voter),
+            heir_of: claim
+                .ok()
+                .flatten()
+                .filter(|_ordinal| !is_voter && !is_retiring),
             gone: self.departures.gone.clone(),
             keeps_voters: lacks_voter && is_voter && self.intent.replace_after.is_none(),
-            is_retiring: self.intent.is_retiring,
+            is_retiring,
             awaits_listing: self.new_until.is_some(),
             obstacle: self
                 .renewal
@@ -459,7 +467,7 @@ impl Succession {
             self.schedule.cancel();
             self.departures = Departures::default();
             self.new_until = None;
-            self.claim_changes_at = None;
+            self.recheck_at = None;
             self.intent.server.waits_until = None;
             self.inquiry = Inquiry::default();
             self.renewal = None;
@@ -491,9 +499,10 @@ impl Succession {
         self.record_hosts(view);
         self.assess_departures(view, now);
         self.new_until = self.end_of_wait_for_listing(view, now);
-        self.claim_changes_at = self
-            .seating(view)
-            .and_then(|seating| seating.claim_changes_at(now));
+        self.recheck_at = self.seating(view).and_then(|seating| {
+            let times = [seating.claim_changes_at(now), seating.mark_kept_until(now)];
+            times.into_iter().flatten().min()
+        });
         self.inquire_if_due(view, now);
         self.update_renewal(view, now);
 
@@ -618,7 +627,7 @@ impl Succession {
             self.inquiry.poll_timeout(),
             self.end_check.retry_at,
             self.new_until,
-            self.claim_changes_at,
+            self.recheck_at,
             self.intent.server.waits_until,
             renewal,
         ];
@@ -739,6 +748,7 @@ impl Succession {
             policy,
             intent: &self.intent.server,
             presented: self.presented,
+            going: self.intent.going,
             view,
         })
     }
@@ -1081,9 +1091,9 @@ impl Succession {
         if self.intent.is_stopping || !self.may_vote(view) || !policy.has_live_majority() {
             return None;
         }
-        // Data that is refused would make a useless voter.
-        let wants_change =
-            self.is_voter() || self.intent.request.is_some() || seating.claim(now).is_ok();
+        // Refused data would make a useless voter, and so would a host that is leaving.
+        let is_fit = seating.claim(now).is_ok() && !seating.is_retiring();
+        let wants_change = self.is_voter() || self.intent.request.is_some() || is_fit;
         if wants_change && let Some(proposal) = self.intent.proposal(self.me, &policy, now) {
             return Some(proposal);
         }
@@ -1091,7 +1101,9 @@ impl Succession {
         // A vote that this node has accepted, but that has not led to a new list, belongs to a ballot that may have
         // been interrupted. Proposing the current voters again settles that ballot. Otherwise the next one, however much
         // later, would have to carry out that outdated change.
-        let has_open_vote = self.consensus()?.state().accepted.is_some();
+        let state = self.consensus()?.state();
+        let awaits_end_of_ballot = self.intent.going.is_some() && state.promised.is_some();
+        let has_open_vote = state.accepted.is_some() || awaits_end_of_ballot;
         let turn = seating
             .turn_for_change(now)
             .or(has_open_vote.then_some(LATER_TURN))?;

@@ -231,10 +231,21 @@ pub(crate) struct LoopChannels {
         watch::Sender<Option<chronik_core::succession::SuccessionRequest>>,
     /// The value of `--replace-failed`, from the start and from each reload; `None` for `never`.
     pub(crate) replace_after: watch::Sender<Option<std::time::Duration>>,
-    /// True once `leave --for-good` has run, which the event loop announces.
+    /// True while `leave --for-good` or the termination hook asks the voters to let this host go.
     pub(crate) is_retiring: watch::Sender<bool>,
+    /// What a maintenance turn without a driver needs from the event loop.
+    pub(crate) seat_turn: watch::Sender<SeatTurn>,
     /// The progress of `clone detach`, which the event loop announces.
     pub(crate) detach: watch::Sender<Option<&'static str>>,
+}
+
+/// The state of a maintenance turn on a host without a driver.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct SeatTurn {
+    /// True from the request until the end of the turn.
+    pub(crate) is_wanted: bool,
+    /// True while clients must avoid the server, which is about to stop.
+    pub(crate) is_draining: bool,
 }
 
 /// What the event loop has learned about the addresses that may lead to this agent.
@@ -296,6 +307,13 @@ impl Handle {
     /// Returns whose list of voters counts.
     pub(crate) fn roster(&self) -> chronik_core::roster::Roster {
         self.snapshot().roster.clone()
+    }
+
+    /// Asks the voters to let this host go permanently, or withdraws that.
+    pub(crate) fn set_retiring(&self, is_retiring: bool) {
+        if self.channels.is_retiring.send_replace(is_retiring) != is_retiring {
+            self.channels.refresh.notify_one();
+        }
     }
 
     /// Returns the change index of the planners' verdict.

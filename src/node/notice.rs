@@ -13,6 +13,7 @@ use chronik_core::{
     membership::{Member, MemberStatus, Membership},
     node::NodeId,
     string_enum::StringEnum,
+    succession::Peer,
     view::member_events::MemberChange,
 };
 use chronik_rules::planner::ChangeRecord;
@@ -361,6 +362,14 @@ pub(crate) const VOTERS_CHANGED: EventTemplate = row(
     "",
 )
 .with_cause("{cause}");
+/// Event for a seat that has another holder, ordinal or address.
+pub(crate) const SEATS_CHANGED: EventTemplate = row(
+    EventName::VotersChanged,
+    Level::INFO,
+    "the seats are now held by {names}",
+    "",
+)
+.with_cause("seat_moved");
 /// Event for a committed recovery.
 pub(crate) const RECOVERED: EventTemplate = row(
     EventName::Recovered,
@@ -407,6 +416,7 @@ pub const TEMPLATES: &[EventTemplate] = &[
     REMOVED,
     DECISION,
     VOTERS_CHANGED,
+    SEATS_CHANGED,
     SERVERS_CHANGED,
     NO_SERVERS,
     RECOVERED,
@@ -471,6 +481,8 @@ pub(crate) struct Event {
     pub(crate) remedy: String,
     pub(crate) change: Option<ChangeRecord>,
     pub(crate) servers: Option<Arc<ServerList>>,
+    /// The seats, if one has moved.
+    pub(crate) peers: Option<Arc<[Peer]>>,
     pub(crate) user: Option<Arc<ReceivedEvent>>,
     /// For a member or user event, the subjects as they were at the time, sorted by id.
     pub(crate) members: Arc<[Member]>,
@@ -525,6 +537,7 @@ impl Event {
             remedy,
             change: None,
             servers: None,
+            peers: None,
             user: None,
             members: Arc::default(),
             is_past: false,
@@ -558,6 +571,11 @@ impl Event {
             .collect();
         members.sort_by_key(|member| member.id);
         self.members = members.into();
+    }
+
+    /// Returns true if this describes a whole state, so that it replaces an earlier one of its type and can be repeated.
+    pub(crate) fn is_state(&self) -> bool {
+        self.kind == EventName::ServersChanged || self.peers.is_some()
     }
 
     /// Returns what has happened to the subjects, if this is an event about members.

@@ -142,6 +142,11 @@ async fn watch(
     #[cfg(not(feature = "drivers"))]
     let etcd_auth = std::future::ready(());
 
+    let seat_turns = config
+        .server
+        .is_none()
+        .then(|| turns::seat_turn::watch(handle.clone()));
+
     let (never, ..) = tokio::join!(
         removal_watch::watch(handle.clone(), configuration.clone()),
         cloud::task::watch(handle.clone(), configuration.clone()),
@@ -156,6 +161,7 @@ async fn watch(
         )),
         Box::pin(repair::unmanaged_ports::watch(handle.clone(), &config)),
         turns::task::watch(handle.clone(), config.state_dir.clone()),
+        OptionFuture::from(seat_turns),
         etcd_auth,
         OptionFuture::from(backup),
     );

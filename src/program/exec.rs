@@ -15,6 +15,7 @@ mod recovery;
 mod resume_record;
 mod running_settings;
 mod seat;
+mod seat_watch;
 pub(crate) mod server_config;
 mod space;
 mod successor_watch;

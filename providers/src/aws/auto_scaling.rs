@@ -166,6 +166,25 @@ impl AutoScaling {
             .map_err(|e| AwsPollError::from_sdk_error(&e, &self.endpoint))
     }
 
+    /// Restarts the heartbeat timeout of `hook` for `instance`.
+    pub(super) async fn extend_hook(
+        &self,
+        group: &str,
+        hook: &str,
+        instance: &str,
+    ) -> Result<(), AwsPollError> {
+        let request = self
+            .client
+            .record_lifecycle_action_heartbeat()
+            .auto_scaling_group_name(group)
+            .lifecycle_hook_name(hook)
+            .instance_id(instance);
+        Box::pin(request.send())
+            .await
+            .map(drop)
+            .map_err(|e| AwsPollError::from_sdk_error(&e, &self.endpoint))
+    }
+
     /// Completes the lifecycle action of `hook`, so that Auto Scaling goes on launching or terminating `instance`.
     pub(super) async fn complete_hook(
         &self,

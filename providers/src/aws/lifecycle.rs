@@ -83,6 +83,26 @@ impl Ec2Lifecycle {
             .map_err(|error| error.message)
     }
 
+    /// Sends a heartbeat for `hook` if the group has this instance in `state`, such as `Terminating:Wait`. A hook then
+    /// holds for up to 100 times its heartbeat timeout, and at most for 48 hours.
+    ///
+    /// # Errors
+    /// A request failed.
+    pub async fn extend_hook(&self, hook: &str, state: &str) -> Result<(), String> {
+        let Some(own) = self
+            .in_group()
+            .await?
+            .filter(|own| own.state.ends_with(state))
+        else {
+            return Ok(());
+        };
+        client()
+            .await?
+            .extend_hook(&own.group, hook, &self.id().await?)
+            .await
+            .map_err(|error| error.message)
+    }
+
     /// Returns this instance as its group sees it, or `None` if no group lists it.
     ///
     /// # Errors

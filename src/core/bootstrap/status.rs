@@ -41,6 +41,8 @@ pub struct Status {
     /// The agent that runs beside the cluster's leader, if it has recently told this agent whether the local server has
     /// been added to the cluster.
     pub admits: Option<NodeId>,
+    /// What this agent has last published about its server's data. Unlike `server`, it outlasts a restart.
+    pub own_data: Option<super::ServerDataClaim>,
 }
 
 impl Status {

@@ -71,6 +71,20 @@ pub(super) fn stopped_agents(
         .collect()
 }
 
+/// Returns true if a host that is no voter waits to start a server on data of which no fault is known.
+pub(super) fn is_data_waiting(bootstrap: &Bootstrap, membership: &Membership) -> bool {
+    let Some(cluster) = bootstrap.cluster().filter(|cluster| cluster.established) else {
+        return false;
+    };
+
+    membership.active_servers().any(|agent| {
+        agent.bootstrap.attestation == Attestation::HoldsData
+            && agent.bootstrap.server_up != Some(true)
+            && !cluster.has_voter(agent.id)
+            && ReservedTag::Held.of(&agent.tags).is_none()
+    })
+}
+
 fn instance_of(member: &Member) -> Option<&str> {
     ReservedTag::Instance.of(&member.tags)
 }

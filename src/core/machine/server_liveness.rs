@@ -19,6 +19,8 @@ const WAITING_TIMEOUT: Duration = Duration::from_secs(15);
 /// maximum.
 const PROGRESS_RECORD_INTERVAL: (Duration, Duration) =
     (Duration::from_secs(2), Duration::from_secs(60));
+/// The same while another host waits with data, which may be a snapshot of this server's.
+const URGENT_RECORD_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Tracks the local server's latest heartbeat, and whether it is up.
 #[derive(Debug, Default)]
@@ -132,6 +134,14 @@ impl LocalServerTracker {
         let report = heartbeat.report.clone();
         self.last = Some(heartbeat);
         (unsaved, report)
+    }
+
+    /// Saves the progress counter soon, so that a snapshot of the data shows as outdated before it could take over.
+    pub(super) fn hasten_record(&mut self, now: Instant) {
+        if let Some(last) = &mut self.last {
+            let (due_at, _) = &mut last.next_record;
+            *due_at = (*due_at).min(now + URGENT_RECORD_INTERVAL);
+        }
     }
 
     /// Records whether the server responded to its driver's last poll.

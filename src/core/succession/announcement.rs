@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use super::{
     content::Content,
+    copies::Going,
     seats::{Creation, Derivation, Seat, Seats},
     voter_list::VoterList,
 };
@@ -23,6 +24,8 @@ const CONTENT_LETTERS: [(Content, &str); 3] = [
     (Content::Full, "f"),
     (Content::Lost, "l"),
 ];
+/// The letter for each mark of a seat.
+const GOING_LETTERS: [(Going, &str); 2] = [(Going::Temporarily, "t"), (Going::Permanently, "p")];
 
 /// What an agent that replaces voters says about itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -97,7 +100,7 @@ fn decode(value: &str) -> Option<(ClusterId, VoterList)> {
     Some((cluster.parse().ok()?, VoterList { index, voters }))
 }
 
-/// Encodes the seats of `list` as `SIZE;HIGHEST_ORDINAL;DERIVED_AT;CHANGES;CREATOR;FLAGS;HOLDER/ORDINAL/IP/CONTENT/FORMER,…`.
+/// Encodes the seats of `list` as `SIZE;HIGHEST_ORDINAL;DERIVED_AT;CHANGES;CREATOR;FLAGS;HOLDER/ORDINAL/IP/CONTENT/FORMER/GOING,…`.
 /// A voter is named by its position in the list, so that the record still fits into a datagram.
 pub(super) fn encode_seats(seats: &Seats, list: &VoterList) -> String {
     let name = |id: NodeId| match list.voters.iter().position(|voter| *voter == id) {
@@ -137,16 +140,21 @@ pub(super) fn encode_seats(seats: &Seats, list: &VoterList) -> String {
 
 fn encode_seat(holder: &str, seat: &Seat) -> String {
     let ip = seat.ip.map(|ip| ip.to_string()).unwrap_or_default();
-    let mut entry = format!("{holder}/{}/{ip}", seat.ordinal);
+    let content = CONTENT_LETTERS.iter().find(|(it, _)| *it == seat.content);
+    let content = content.map_or("", |(_, letter)| letter);
+    let former = seat
+        .former
+        .map(|former| former.to_string())
+        .unwrap_or_default();
+    let going = GOING_LETTERS.iter().find(|(it, _)| Some(*it) == seat.going);
+    let going = going.map_or("", |(_, letter)| letter);
 
-    let letter = CONTENT_LETTERS.iter().find(|(it, _)| *it == seat.content);
-    let letter = letter.map_or("", |(_, letter)| letter);
-    match seat.former {
-        Some(former) => entry += &format!("/{letter}/{former}"),
-        None if letter.is_empty() => {}
-        None => entry += &format!("/{letter}"),
-    }
-    entry
+    let details = format!("/{content}/{former}/{going}");
+    format!(
+        "{holder}/{}/{ip}{}",
+        seat.ordinal,
+        details.trim_end_matches('/')
+    )
 }
 
 /// Returns the seats that `member` announces with `list`.
@@ -196,6 +204,9 @@ fn decode_seat(entry: &str, list: &VoterList) -> Option<Seat> {
     let ip = parts.next()?.parse().ok();
     let letter = parts.next();
     let content = CONTENT_LETTERS.iter().find(|(_, it)| Some(*it) == letter);
+    let former = parts.next().and_then(|former| former.parse().ok());
+    let letter = parts.next();
+    let going = GOING_LETTERS.iter().find(|(_, it)| Some(*it) == letter);
 
     Some(Seat {
         holder: decode_node(holder, list)?,
@@ -203,7 +214,8 @@ fn decode_seat(entry: &str, list: &VoterList) -> Option<Seat> {
         ip,
         is_vacant: holder.parse::<usize>().is_err(),
         content: content.map_or(Content::Unknown, |(content, _)| *content),
-        former: parts.next().and_then(|former| former.parse().ok()),
+        former,
+        going: going.map(|(going, _)| *going),
     })
 }
 

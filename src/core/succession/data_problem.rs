@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use super::{creator::Verdict, notes::Notes, peers::Seating, seats::Seat};
+use super::{creator::Verdict, notes::Notes, peers::Seating};
 
 /// Why the seats do not all have their data. Each string is a host's name.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,8 +48,6 @@ impl Seating<'_> {
         }
 
         let has_had_creator = self.seats.creation.creator.is_some();
-        let has_had_data = self.seats.entries.iter().any(Seat::has_had_data)
-            || self.view.bootstrap.has_report_about(self.view.cluster.id);
         match facts.obstacle() {
             Verdict::AwaitData(host) => {
                 let member = self.view.membership.members.get(&host);
@@ -60,7 +58,7 @@ impl Seating<'_> {
                 Some(DataProblem::CreatorWaits(self.name_of(host)))
             }
             Verdict::AwaitCreator(host) => Some(DataProblem::CreatorDown(self.name_of(host))),
-            Verdict::NoData if has_had_data => Some(DataProblem::AllLost),
+            Verdict::NoData if self.has_had_data() => Some(DataProblem::AllLost),
             Verdict::NoData => facts.server.has_asked.then_some(DataProblem::NoCreator {
                 is_awaited: self.intent.has_launcher,
             }),

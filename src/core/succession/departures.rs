@@ -10,6 +10,7 @@ use std::{
 };
 
 use super::{
+    copies::Going,
     evidence::{Consequence, Departure, Host},
     notes::Notes,
     policy::Policy,
@@ -95,30 +96,16 @@ pub fn is_retirement_known(leaver: NodeId, cluster: &Cluster, membership: &Membe
     !cluster.has_voter(leaver) || voters.all(|voter| Notes::of(voter).gone.contains_key(&leaver))
 }
 
-/// Returns true if a majority of the voters stays when `leaver` and all others that are leaving permanently have left.
-///
-/// Once [`is_retirement_known`] holds, this sees every voter that began to leave earlier, because one tag carries both.
-pub fn has_quorum_after_retirements(
-    leaver: NodeId,
-    cluster: &Cluster,
-    membership: &Membership,
-) -> bool {
-    let staying = membership.active().filter(|member| {
-        member.id != leaver && cluster.has_voter(member.id) && !Notes::of(member).is_retiring
-    });
-    staying.count() > cluster.voters.len() / 2
-}
-
 /// Returns the evidence that needs no waiting time.
 pub(super) fn proof_of_departure(voter: NodeId, policy: &Policy<'_>) -> Option<Departure> {
     let membership = policy.membership;
     let member = membership.members.get(&voter);
-    if member.is_some_and(|member| Notes::of(member).is_retiring) {
-        return Some(Departure::Retired);
-    }
+    let is_retiring = member.is_some_and(|member| Notes::of(member).is_retiring);
     if policy.is_live(&voter) {
-        return None;
+        return is_retiring.then_some(Departure::Retired);
     }
+    let mark = policy.seats.entry_of(voter).and_then(|seat| seat.going);
+    let retired = (is_retiring || mark == Some(Going::Permanently)).then_some(Departure::Retired);
 
     // The voters keep this evidence for each other, through their restarts and after the cloud has dropped the instance.
     let remembered = policy
@@ -140,7 +127,7 @@ pub(super) fn proof_of_departure(voter: NodeId, policy: &Policy<'_>) -> Option<D
         present = None;
     }
 
-    let strongest = remembered.chain(present).min()?;
+    let strongest = remembered.chain(present).chain(retired).min()?;
     strongest
         .permits(Consequence::MoveSeat)
         .then_some(strongest)

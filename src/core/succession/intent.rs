@@ -3,7 +3,8 @@
 use std::time::{Duration, Instant};
 
 use super::{
-    departures::evidence_from, notes::Notes, policy::Policy, schedule::Proposal, seats::Creation,
+    copies::Going, departures::evidence_from, notes::Notes, policy::Policy, schedule::Proposal,
+    seats::Creation,
 };
 use crate::{
     bootstrap::DataLoss,
@@ -75,7 +76,8 @@ pub(crate) struct Intent {
     pub(crate) request: Option<SuccessionRequest>,
     /// True once this node offers its vote to the waiting hosts.
     pub(crate) is_stopping: bool,
-    pub(crate) is_retiring: bool,
+    /// Set while this host wants to take its server out of service.
+    pub(crate) going: Option<Going>,
     pub(crate) is_in_maintenance: bool,
     /// True if the local server may not start because of its data, so that its host would make a useless voter.
     pub(crate) is_held_back: bool,
@@ -103,7 +105,7 @@ impl Intent {
         if let Some((seat, _)) = policy.inheritance_of(me) {
             return policy.next_step(me, Some(seat.holder));
         }
-        if self.is_in_maintenance || self.is_held_back || self.is_retiring {
+        if self.is_in_maintenance || self.is_held_back {
             return None;
         }
         if policy.stranded_copy() == Some(me) {

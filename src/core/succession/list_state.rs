@@ -6,10 +6,12 @@ use std::{
 };
 
 use super::{
+    copies::{Copies, Going, MustStay},
     data_problem::DataProblem,
     evidence::{Departure, Host},
     identity::RefusalKind,
     notes::{Notes, Obstacle},
+    peers::Peer,
 };
 use crate::{bootstrap::Cluster, membership::Membership, node::NodeId};
 
@@ -46,6 +48,12 @@ pub struct ListState {
     pub full: BTreeSet<NodeId>,
     /// Those of them that may have the last copy, because no other live voter has one.
     pub last_copies: BTreeSet<NodeId>,
+    /// The seats in order; empty while the address of one is unknown.
+    pub peers: Vec<Peer>,
+    /// The copies of the data in those seats.
+    pub copies: Copies,
+    /// How this host wants to go, if it does, and whether it may.
+    pub going: Option<(Going, Result<(), MustStay>)>,
     /// The hosts for whose data a vacant seat is reserved.
     pub awaited_heirs: Vec<NodeId>,
     /// The instances of the missing voters, which gossip may have forgotten.
@@ -53,6 +61,17 @@ pub struct ListState {
 }
 
 impl ListState {
+    /// Checks that this host has asked to go in at least this way, and may do so now.
+    ///
+    /// # Errors
+    /// Fails with the reason for it to stay.
+    pub fn check_going(&self, wanted: Going) -> Result<(), MustStay> {
+        match &self.going {
+            Some((going, result)) if *going >= wanted => result.clone(),
+            Some(_) | None => Err(MustStay::Agreeing),
+        }
+    }
+
     /// Adds what the live members announce about the missing voters of `cluster`.
     pub(crate) fn add_announcements(&mut self, cluster: &Cluster, membership: &Membership) {
         let mut missing = Vec::new();

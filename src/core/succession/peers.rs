@@ -4,6 +4,7 @@ use std::{net::IpAddr, time::Instant};
 
 use super::{
     content::{Content, LocalData, LocalServer},
+    copies::Going,
     creator::{Asker, CreatorFacts, Verdict},
     departures::proof_of_departure,
     evidence::Consequence,
@@ -141,6 +142,7 @@ pub(super) struct Seating<'a> {
     pub(super) policy: Policy<'a>,
     pub(super) intent: &'a ServerIntent,
     pub(super) presented: Option<Presented>,
+    pub(super) going: Option<Going>,
     pub(super) view: &'a SuccessionView<'a>,
 }
 
@@ -335,15 +337,20 @@ impl Seating<'_> {
             return Err(self.reason_for_no_seat());
         };
 
-        let seats = self.seats.numbered();
-        let peers = seats.map(|(number, seat)| self.describe(number, seat));
         Ok(Peers {
             cluster_id: self.view.cluster.id,
             seat,
             ordinal: own.ordinal,
             create: false,
-            peers: peers.collect::<Result<_, _>>()?,
+            peers: self.describe_seats()?,
         })
+    }
+
+    pub(super) fn describe_seats(&self) -> Result<Vec<Peer>, NoPeers> {
+        let seats = self.seats.numbered();
+        seats
+            .map(|(number, seat)| self.describe(number, seat))
+            .collect()
     }
 
     fn reason_for_no_seat(&self) -> NoPeers {

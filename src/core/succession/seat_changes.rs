@@ -134,7 +134,16 @@ impl Seating<'_> {
             is_creating: self.intent.is_creating,
             is_waiting: self.intent.waits_until.is_some(),
         };
-        self.facts(now).change_own_seat(seats, requests)
+        let turn = self.facts(now).change_own_seat(seats, requests);
+
+        let mark = self.wanted_mark(now);
+        match seats.entry_mut(self.me) {
+            Some(seat) if seat.going != mark => {
+                seat.going = mark;
+                0
+            }
+            Some(_) | None => turn,
+        }
     }
 
     /// An order without consent to a loss lapses if another seat has become full since it was checked.

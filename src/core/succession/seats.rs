@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     content::Content,
+    copies::Going,
     voter_list::{VoterList, Voters},
 };
 use crate::node::NodeId;
@@ -59,6 +60,10 @@ pub(super) struct Seat {
     /// The ordinal of the last data that has left this seat, until the seat is full again.
     #[n(5)]
     pub(super) former: Option<u32>,
+    /// Set from the time that the holder may take its server out of service.
+    #[n(6)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) going: Option<Going>,
 }
 
 /// A host without a seat that has the data of the member with this `ordinal`.
@@ -140,6 +145,7 @@ impl Seat {
             is_vacant: false,
             content: Content::Unknown,
             former: None,
+            going: None,
         }
     }
 
@@ -326,6 +332,7 @@ impl Seats {
         for seat in &mut seats.entries {
             seat.content = Content::Unknown;
             seat.former = None;
+            seat.going = None;
         }
         seats
     }
@@ -421,6 +428,7 @@ fn vacate(seat: &mut Seat, hosts: &Hosts<'_>) {
         }
         seat.release_data();
         seat.is_vacant = true;
+        seat.going = None;
     }
     if let Some(heir) = heir {
         seat.holder = heir.agent;

@@ -25,6 +25,16 @@ impl Succession {
         state.has_had_server = view.has_had_server;
         state.data_problem = seating.data_problem(now);
         state.awaited_heirs = policy.awaited_heirs().collect();
+        state.peers = seating.describe_seats().unwrap_or_default();
+        state.copies = seating.copies();
+
+        let is_undecided = self
+            .consensus()
+            .is_some_and(|consensus| consensus.state().promised.is_some());
+        state.going = self
+            .intent
+            .going
+            .map(|going| (going, seating.check_going(going, is_undecided)));
 
         for voter in policy.holders() {
             if policy.is_full(&voter) {

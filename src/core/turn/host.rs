@@ -69,6 +69,8 @@ pub struct HostTurn {
     /// The id of the last request in whose turn the server has failed.
     failed: Option<u64>,
     drain_time: Option<Duration>,
+    /// When the last turn that this host's seat has granted becomes overdue.
+    seat_turn_due_at: Option<Instant>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -257,6 +259,50 @@ impl HostTurn {
             Stage::Lingering if !is_server_up => self.claim = None,
             Stage::Draining | Stage::Running(_) | Stage::Lingering => {}
         }
+    }
+
+    /// Takes the place of a planner, on a host without a driver. `may_go` is true once the voters have marked its seat.
+    /// The turn lasts until it is released and the server is up.
+    pub fn observe_seat(
+        &mut self,
+        me: NodeId,
+        name: &str,
+        may_go: bool,
+        is_server_up: bool,
+        now: Instant,
+    ) {
+        self.expire(now);
+        if let Some(claim) = &mut self.claim
+            && claim.is_waiting()
+            && may_go
+        {
+            claim.enter(Stage::Draining, now);
+        }
+
+        let ledger = match self.claim.as_ref().filter(|claim| !claim.is_waiting()) {
+            Some(claim) => {
+                self.seat_turn_due_at = claim.since.checked_add(claim.ask.timeout);
+                let turn = Turn {
+                    node: me,
+                    name: name.to_owned(),
+                    request: claim.request(),
+                    is_granted: true,
+                    was_member: true,
+                };
+                self.ledger.next(Some(turn), Vec::new())
+            }
+            None if is_server_up => self.ledger.next(None, Vec::new()),
+            None if self.seat_turn_due_at.is_some_and(|at| at <= now) => self
+                .ledger
+                .next(None, self.ledger.turns().cloned().collect()),
+            None => self.ledger.clone(),
+        };
+        self.observe(me, &ledger, is_server_up, now);
+    }
+
+    /// Returns true from a request until the end of its turn, on a host without a driver.
+    pub fn needs_seat_marked(&self) -> bool {
+        self.claim.is_some() || self.ledger.turns().next().is_some()
     }
 
     /// Marks this host's turn as failed until it ends, if the server is broken, or is down after a failed command.

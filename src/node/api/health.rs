@@ -8,7 +8,7 @@ use chronik_servers::{LocalServerState, ServerFlag};
 
 use super::{
     bootstrap::{DecisionName, Server},
-    status::{ClusterStatus, Progress, ServerStatus},
+    status::{ClusterStatus, Health, Progress, ServerStatus},
     voters::Voters,
 };
 
@@ -86,21 +86,28 @@ impl HealthEvidence {
         // A surplus server waits outside the cluster because there are enough voters. It can pass only `caught-up`, for
         // which the cluster's health is judged in place of its membership.
         let is_surplus = what == HealthCheck::CaughtUp && self.is_surplus;
+        let waits_for_seat =
+            what == HealthCheck::CaughtUp && self.status.copies.is_some() && !self.is_voter;
         let mut problems = if is_surplus {
             self.surplus_problems()
+        } else if waits_for_seat {
+            Vec::new()
         } else {
             self.member_problems(what)
         };
 
+        if self.voters.is_none() {
+            problems.extend(driverless_problems(&self.status, what));
+        }
         problems.extend(progress_problems(&self.status, what));
-        if what == HealthCheck::CaughtUp {
+        if what == HealthCheck::CaughtUp && self.status.copies.is_none() {
             problems.extend(down_voter_problems(&self.status));
         }
 
         if !problems.is_empty() {
             return Err(problems);
         }
-        if is_surplus {
+        if is_surplus || waits_for_seat {
             return Ok("the cluster needs no further member, and all voters are up");
         }
         if self.has_only_agents() {
@@ -239,6 +246,27 @@ impl HealthEvidence {
     }
 }
 
+/// Returns what the agents themselves know against the check: the loss of their quorum, and the seats without a copy.
+fn driverless_problems(status: &ClusterStatus, what: HealthCheck) -> Vec<String> {
+    if status.health == Health::Unavailable {
+        return vec![shown(&status.summary).into_owned()];
+    }
+    let Some(copies) = &status.copies else {
+        return Vec::new();
+    };
+
+    let mut gaps = Vec::new();
+    if copies.has_data || !what.is_readiness() {
+        gaps.extend(&copies.local_gap);
+    }
+    if !what.is_readiness() {
+        gaps.extend(&copies.gap);
+    }
+    gaps.into_iter()
+        .map(|gap| shown(gap).into_owned())
+        .collect()
+}
+
 /// Returns the reasons why the check fails although the servers respond.
 ///
 /// A readiness probe ignores faults of the whole cluster, such as a full database. Failing on every host would cut off
@@ -281,7 +309,7 @@ fn progress_problems(status: &ClusterStatus, what: HealthCheck) -> Vec<String> {
     // `HealthUnconfirmed` means that no fault is known, but nothing confirms yet that writes commit or that the voters
     // hold the same data.
     for problem in &status.problems {
-        if problem.code == Code::HealthUnconfirmed.as_str() {
+        if problem.code == Code::HealthUnconfirmed.as_str() || problem.is_old_peer_address() {
             problems.push(shown(&problem.message).into_owned());
         }
     }

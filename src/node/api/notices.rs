@@ -15,7 +15,7 @@ use chronik_rules::planner::ChangeAction;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::Time;
+use super::{Time, peers::Peer};
 use crate::{
     notice::{self, user_event::UserEvent},
     snapshot::AgentStartupInfo,
@@ -69,6 +69,9 @@ pub struct Event {
     /// For `servers-changed`: the new list, as in `GET /v1/servers`.
     #[serde(skip_serializing_if = "Option::is_none")]
     servers: Option<Vec<std::sync::Arc<UsableServer>>>,
+    /// For `voters-changed` with the cause `seat_moved`: the seats, as in `GET /v1/peers`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    peers: Option<Vec<Peer>>,
     /// For `user`: the event. Its sender is in `members`.
     #[serde(skip_serializing_if = "Option::is_none")]
     user: Option<UserEvent>,
@@ -195,6 +198,10 @@ impl Event {
                 replacement: change.and_then(|change| change.replacement.clone()),
             },
             servers: event.servers.as_ref().map(|list| list.servers.clone()),
+            peers: event
+                .peers
+                .as_ref()
+                .map(|peers| peers.iter().map(Peer::of).collect()),
             user: event.user.as_ref().map(|received| received.event.clone()),
             past: event.is_past,
         }

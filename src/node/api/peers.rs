@@ -1,8 +1,8 @@
 //! Defines the request and response bodies of `/v1/peers`, and of the routes that change the seats.
 
-use std::num::NonZeroU16;
+use std::{net::IpAddr, num::NonZeroU16};
 
-use chronik_core::bootstrap::ClusterId;
+use chronik_core::{bootstrap::ClusterId, succession};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -66,6 +66,26 @@ pub(crate) struct Peer {
     /// True if the holder's server has reported data, and is not gone.
     #[serde(default)]
     pub(crate) has_data: bool,
+}
+
+impl Peer {
+    pub(crate) fn of(peer: &succession::Peer) -> Self {
+        Self {
+            seat: peer.seat,
+            ordinal: peer.ordinal,
+            name: peer.name.clone(),
+            host: match peer.ip {
+                IpAddr::V4(ip) => ip.to_string(),
+                IpAddr::V6(ip) => format!("[{ip}]"),
+            },
+            status: match peer.status {
+                succession::PeerStatus::Alive => PeerStatus::Alive,
+                succession::PeerStatus::Down => PeerStatus::Down,
+                succession::PeerStatus::Gone => PeerStatus::Gone,
+            },
+            has_data: peer.has_data,
+        }
+    }
 }
 
 /// The state of a seat's holder.

@@ -7,6 +7,7 @@
 pub enum RestartOwner {
     Command,
     AutoReplace,
+    NewCommand,
 }
 
 impl RestartOwner {
@@ -16,7 +17,7 @@ impl RestartOwner {
 
     /// Returns the launch that the turn of `owner` is to end, or `None` for any other turn.
     pub(crate) fn launch_of(owner: &str) -> Option<u32> {
-        [Self::Command, Self::AutoReplace]
+        [Self::Command, Self::AutoReplace, Self::NewCommand]
             .into_iter()
             .find_map(|kind| owner.strip_prefix(kind.prefix())?.parse().ok())
     }
@@ -25,6 +26,7 @@ impl RestartOwner {
         match self {
             Self::Command => "maintenance restart, launch ",
             Self::AutoReplace => "--auto-replace, launch ",
+            Self::NewCommand => "exec with new peers, launch ",
         }
     }
 }

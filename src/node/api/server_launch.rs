@@ -23,6 +23,12 @@ pub struct LaunchReport {
     /// True while `exec` would stop it if another server failed.
     #[serde(default)]
     pub is_copy_unconfirmed: bool,
+    /// The counter that `exec` has last stored with the data. A snapshot of that data has a lower one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub counter: Option<u64>,
+    /// True if the present seats would give the server another command, so that it needs a restart.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_new_command: bool,
     /// The `restart_for` that has caused this start; null if none has.
     pub restarted_for: Option<String>,
 }

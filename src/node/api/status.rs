@@ -6,7 +6,9 @@ use chronik_core::{
     membership::MemberStatus,
     mode::VoterSource,
     node::{ClusterName, NodeId},
+    succession::{Copies, Holder},
 };
+use chronik_rules::status::Code;
 pub use chronik_rules::status::Health;
 pub use chronik_rules::status::ServerSummary;
 pub(crate) use chronik_rules::status::{Progress, ServerStatus};
@@ -40,6 +42,9 @@ pub struct ClusterStatus {
     pub(crate) local_progress: Option<Progress>,
     /// The voters, sorted by name; empty before bootstrap.
     pub voters: Vec<VoterStatus>,
+    /// The copies of the data in the seats; absent unless the agents keep the list of voters.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copies: Option<SeatCopies>,
     /// The datacenters and zones that have voters.
     #[serde(default)]
     pub failure_domains: Vec<FailureDomain>,
@@ -52,6 +57,34 @@ pub struct ClusterStatus {
     pub discovery: Vec<ProviderStatus>,
     /// The current problems, most urgent first.
     pub problems: Vec<StatusProblem>,
+}
+
+/// The copies of the data in the seats. Until a server has reported data, every live holder counts as one.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct SeatCopies {
+    /// True once any server has reported data.
+    pub has_data: bool,
+    /// The number of live holders that have data, and whose endpoint checks pass.
+    pub complete: usize,
+    /// The number of seats.
+    pub wanted: usize,
+    /// Why the responding agent's seat is no complete copy; null if it is one, or if that agent has no seat.
+    pub local_gap: Option<String>,
+    /// Why the other seats are not all complete copies that stay; null if they are.
+    pub gap: Option<String>,
+}
+
+impl SeatCopies {
+    pub(crate) fn of(copies: &Copies, me: NodeId) -> Self {
+        let local_gap = copies.holder(me).and_then(Holder::fault);
+        Self {
+            has_data: copies.has_data,
+            complete: copies.complete().count(),
+            wanted: copies.wanted,
+            local_gap: local_gap.map(|gap| gap.to_string()),
+            gap: copies.gap(me).map(|gap| gap.to_string()),
+        }
+    }
 }
 
 /// The size of the gossip pool.
@@ -137,6 +170,15 @@ pub struct StatusProblem {
     pub fix: Option<String>,
     /// What the agents will do by themselves if the problem persists; null if they plan nothing.
     pub next_action: Option<NextAction>,
+}
+
+impl StatusProblem {
+    /// Returns true if a server must restart to reach a peer. Until then, the cluster does not survive another loss.
+    pub(crate) fn is_old_peer_address(&self) -> bool {
+        [Code::OldPeerAddress, Code::RestartDue]
+            .iter()
+            .any(|code| self.code == code.as_str())
+    }
 }
 
 /// An automatic repair that is planned.

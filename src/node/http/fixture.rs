@@ -118,6 +118,7 @@ pub(crate) fn snapshot(index: u64) -> Snapshot {
             directives: vec![],
             holders: [].into(),
             admits: None,
+            own_data: None,
         }),
         discovery: Arc::new(Discovery {
             index: 3,

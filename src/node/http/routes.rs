@@ -18,8 +18,8 @@ use chronik_providers::nearest;
 
 use super::{
     endpoints::{
-        bootstrap, clone, config, discovery, drain, events, info, join_leave, keys, local_server,
-        members, metrics, notices, peers, quorum, reachability, rtt, ui, user_events,
+        bootstrap, clone, config, discovery, events, info, join_leave, keys, local_server, members,
+        metrics, notices, peers, quorum, reachability, rtt, ui, user_events,
     },
     openapi::{self, Route},
     response::{
@@ -663,7 +663,7 @@ fn routes() -> Vec<Route> {
             "/v1/drain",
             "take this host out of DNS and the lists for clients, and respond \
              once its service may stop; or put it back",
-            drain::post,
+            turns::drain_endpoint::post,
         )
         .request_body::<api::drain::DrainRequest>()
         .response_body::<api::drain::DrainResponse>(),

@@ -91,7 +91,7 @@ impl Api {
     }
 
     /// Acquires a permit for a long poll or event stream. Fails with 503 if the limit is reached.
-    pub(super) fn acquire_long_poll_permit(&self) -> Result<OwnedSemaphorePermit, Problem> {
+    pub(crate) fn acquire_long_poll_permit(&self) -> Result<OwnedSemaphorePermit, Problem> {
         let permits = self.shared.long_poll_permits.clone();
         permits.try_acquire_owned().map_err(|_| {
             let detail = format!(

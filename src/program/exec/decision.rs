@@ -52,6 +52,8 @@ pub(super) struct Prepared {
     /// A setting with which the server may well not work.
     pub(super) warning: Option<String>,
     pub(super) endpoints: Endpoints,
+    /// The response of `/v1/self`, as the templates have read it.
+    pub(super) node: Value,
 }
 
 impl TryFrom<Value> for Decision {
@@ -289,7 +291,8 @@ impl Decision {
     ) -> Result<Prepared, CliError> {
         let mut values = self.values.clone();
         values["running"] = settings.running.into_iter().collect();
-        let mut renderer = TemplateRenderer::new(values, settings.node_json, configuration.set());
+        let mut renderer =
+            TemplateRenderer::new(values, settings.node_json.clone(), configuration.set());
         for (key, value) in variables {
             renderer.set(key, value.clone());
         }
@@ -317,6 +320,7 @@ impl Decision {
             command: command.into(),
             warning,
             endpoints: settings.node.endpoints,
+            node: settings.node_json,
         })
     }
 }

@@ -2,21 +2,27 @@
 //!
 //! `exec` lives exactly as long as its server, so the report needs no file, and outlasts a restart of the agent.
 
-use std::time::Duration;
+use std::{convert::Infallible, time::Duration};
 
 use chronik_node::api::{
     bootstrap::DecisionName,
     server_launch::{LAUNCH_PATH, LaunchInstruction, LaunchReport},
 };
-use chronik_servers::launch::data_dir::FIRST_COPY_FILE;
-use tokio::time::{sleep, timeout};
+use chronik_servers::launch::data_dir::{self, FIRST_COPY_FILE};
+use tokio::{
+    sync::watch,
+    task::spawn_blocking,
+    time::{sleep, timeout},
+};
 
-use super::{decision::Decision, local_server::LocalServer};
+use super::{decision::Decision, local_server::LocalServer, seat_watch::SeatWatch};
 use crate::cli::{api_flags::ApiFlags, client::KeepAlive};
 
 /// The variable that carries the purpose of a restart to the next `exec`.
 pub(super) const RESTARTED_FOR: &str = "CHRONIK_EXEC_RESTARTED_FOR";
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// The age from which a snapshot of the data has a lower counter.
+const COUNTER_INTERVAL: Duration = Duration::from_secs(5);
 /// An order that takes longer to arrive may be out of date.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -50,16 +56,57 @@ pub(super) fn of(server: &LocalServer, decision: &Decision) -> Option<LaunchRepo
 /// Repeats `report` until the agent orders a restart, and returns its purpose.
 pub(super) async fn watch(
     report: Option<LaunchReport>,
+    seats: Option<Box<SeatWatch>>,
     server: &LocalServer,
     api: &ApiFlags,
 ) -> String {
-    let Some(mut report) = report else {
+    let Some(report) = report else {
         return std::future::pending().await;
     };
 
+    let (counter, latest_counter) = watch::channel(None);
+    tokio::select! {
+        purpose = repeat(report, seats, latest_counter, server, api) => purpose,
+        never = advance_counter(server, counter) => match never {},
+    }
+}
+
+/// Advances the counter in the data directory while the server runs, if its driver cannot tell how recent data is.
+async fn advance_counter(server: &LocalServer, counter: watch::Sender<Option<u64>>) -> Infallible {
+    if !server
+        .flag()
+        .is_some_and(|flag| flag.kind().properties().has_pinned_data)
+    {
+        return std::future::pending().await;
+    }
+
+    loop {
+        sleep(COUNTER_INTERVAL).await;
+        let dir = server.dirs.dir.clone();
+        // After a failed write, the data still has the last value, or a later one.
+        if let Ok(Ok(value)) = spawn_blocking(move || data_dir::advance_counter(&dir)).await {
+            counter.send_replace(Some(value));
+        }
+    }
+}
+
+async fn repeat(
+    mut report: LaunchReport,
+    seats: Option<Box<SeatWatch>>,
+    counter: watch::Receiver<Option<u64>>,
+    server: &LocalServer,
+    api: &ApiFlags,
+) -> String {
     let keep_alive = KeepAlive::default();
     loop {
+        report.counter = *counter.borrow();
         report.is_copy_unconfirmed = server.dirs.dir.join(FIRST_COPY_FILE).exists();
+        if let Some(seats) = &seats
+            && let Ok(client) = api.client()
+        {
+            let client = client.with_keep_alive(&keep_alive);
+            report.has_new_command = Box::pin(seats.has_new_command(server, &client)).await;
+        }
         if let Some(instruction) = send(api, &keep_alive, &report).await
             && let Some(purpose) = instruction.restart_for
         {

@@ -3,7 +3,10 @@
 use std::{ffi::OsString, mem, path::Path, process::Command, sync::Arc, time::Duration};
 
 use chronik_core::server_version::MinorVersion;
-use chronik_node::api::server_disk::{DiskReport, DiskVerdict};
+use chronik_node::api::{
+    server_disk::{DiskReport, DiskVerdict},
+    server_launch::LaunchReport,
+};
 use chronik_rules::launch::{
     self, Check, Data, Facts, Instruction, LaunchStage, Obstacle, ObstacleKind, Permission,
     without_agent::{Assessment, Findings},
@@ -29,6 +32,7 @@ use super::{
     recovery::{Restorer, TaskOutcome},
     resume_record::ResumeRecord,
     running_settings, seat,
+    seat_watch::SeatWatch,
     server_config::ServerConfigArgs,
     space,
     supervisor::Supervised,
@@ -827,11 +831,19 @@ impl Launcher<'_, '_, '_> {
         std::fs::remove_file(server.dirs.dir.join(EJECTED_FILE)).ok();
         std::fs::remove_file(server.dirs.dir.join(SUCCESSORS_FILE)).ok();
 
-        let supervised = Supervised {
+        let mut supervised = Supervised {
             tls,
             companion,
             ..self.supervision(server, verdict, &last_decision)?
         };
+        if let Some(answer) = round.seat.take() {
+            let watch = SeatWatch::new(server, last_decision.values, prepared.node, answer);
+            supervised.seats = Some(Box::new(watch));
+            supervised.launch.get_or_insert_with(|| LaunchReport {
+                id: rand::random(),
+                ..LaunchReport::default()
+            });
+        }
         // The server runs as a child only if something runs beside it, or if it may be stopped for a defragmentation.
         // Otherwise, it replaces this process.
         let must_supervise = supervised.has_work() || verdict.can_defragment;
@@ -881,6 +893,7 @@ impl Launcher<'_, '_, '_> {
             recorder: None,
             companion: None,
             launch: None,
+            seats: None,
         };
         if self.condition.decides() {
             supervised.launch = launch_report::of(server, decision);

@@ -128,20 +128,10 @@ impl ServerConfigArgs {
         &self.outputs
     }
 
-    /// Returns the variables that the user's templates read, and that `--set` does not define. A template that cannot
-    /// be read has none; rendering it reports the error.
+    /// Returns the variables that the user's templates read, and that `--set` does not define.
     pub(super) fn template_variables(&self, words: &[OsString]) -> BTreeSet<String> {
-        let command = self.unrendered_command(words, &[]);
-        let inline = command.argv.iter().chain(command.env.values());
-        let mut texts = Vec::from_iter(inline.filter_map(|text| text.to_str().map(str::to_owned)));
-
-        for template in &self.templates {
-            if matches!(template, Template::File(_))
-                && let Ok((_, text)) = template.read()
-            {
-                texts.push(text);
-            }
-        }
+        let mut texts = self.inline_templates(words);
+        texts.extend(self.file_templates());
 
         let mut names: BTreeSet<_> = texts
             .iter()
@@ -151,6 +141,32 @@ impl ServerConfigArgs {
             names.remove(key);
         }
         names
+    }
+
+    /// Returns the user's templates that each start renders again.
+    pub(super) fn templates_of_each_start(&self, words: &[OsString]) -> Vec<String> {
+        let mut texts = self.inline_templates(words);
+        if self.rewrite {
+            texts.extend(self.file_templates());
+        }
+        texts
+    }
+
+    fn inline_templates(&self, words: &[OsString]) -> Vec<String> {
+        let command = self.unrendered_command(words, &[]);
+        let inline = command.argv.iter().chain(command.env.values());
+        inline
+            .filter_map(|text| text.to_str().map(str::to_owned))
+            .collect()
+    }
+
+    /// A template that cannot be read is left out; rendering it reports the error.
+    fn file_templates(&self) -> impl Iterator<Item = String> {
+        let files = self
+            .templates
+            .iter()
+            .filter(|template| matches!(template, Template::File(_)));
+        files.filter_map(|template| Some(template.read().ok()?.1))
     }
 
     /// Returns true if any built-in template is used.

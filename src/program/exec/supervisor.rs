@@ -42,6 +42,7 @@ use super::{
     recorder::Recorder,
     recovery::Restorer,
     resume_record::ResumeRecord,
+    seat_watch::SeatWatch,
     space,
     tls::{ServerTls, has_started_badly},
     unsupervised_run,
@@ -79,6 +80,7 @@ pub(super) struct Supervised {
     /// Work of the driver's that runs beside the server.
     pub(super) companion: Option<BoxFuture<'static, ()>>,
     pub(super) launch: Option<LaunchReport>,
+    pub(super) seats: Option<Box<SeatWatch>>,
 }
 
 impl Supervised {
@@ -183,6 +185,7 @@ impl Server {
             tls,
             recorder,
             launch,
+            seats,
             ..
         } = supervised;
         // In a bad start, etcd comes up without serving the plain clients that `--tls-allow-plain` admits.
@@ -211,7 +214,7 @@ impl Server {
                 never = renewal => match never {},
                 stop_timeout = objection => RestartCause::Objection(stop_timeout),
                 job = space::watch(&server, api) => RestartCause::Defragmentation(job),
-                purpose = Box::pin(launch_report::watch(launch, &server, api)) => RestartCause::Turn(purpose),
+                purpose = Box::pin(launch_report::watch(launch, seats, &server, api)) => RestartCause::Turn(purpose),
             }
         };
 

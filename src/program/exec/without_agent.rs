@@ -248,6 +248,7 @@ impl RecordedServer {
             tls,
             recorder: Some(recorder),
             companion: None,
+            seats: None,
         };
         Ok((prepared, supervised))
     }

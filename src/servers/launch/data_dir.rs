@@ -463,16 +463,26 @@ pub(super) fn is_named_after(path: &Path, file: &Path) -> bool {
     path.as_os_str().as_encoded_bytes().starts_with(prefix)
 }
 
-/// Advances the start counter in `dir` and returns its new value. Also records the directory's modification stamp, to
-/// detect later writes. The counter is based on the clock, so it increases even if the file was deleted.
+/// Advances the counter in `dir`, and returns its new value. It is based on the clock, so it increases even if the file was
+/// deleted.
 ///
 /// # Errors
 /// Fails if the directory cannot be read or written.
-fn advance_start_counter(dir: &Path) -> io::Result<u64> {
+pub fn advance_counter(dir: &Path) -> io::Result<u64> {
     let (previous, _) = read_start_counter(dir)?;
     let Epoch(number) = Epoch::next(previous.map(Epoch), unix_ms());
+    atomic_file::replace(
+        &dir.join(START_COUNTER_FILE),
+        format!("{number}\n").as_bytes(),
+        ID_MODE,
+    )?;
+    Ok(number)
+}
+
+/// Like [`advance_counter`], but also records the directory's modification stamp, to detect later writes.
+fn advance_start_counter(dir: &Path) -> io::Result<u64> {
+    let number = advance_counter(dir)?;
     let path = dir.join(START_COUNTER_FILE);
-    atomic_file::replace(&path, format!("{number}\n").as_bytes(), ID_MODE)?;
 
     // Append in place, which does not change the directory's modification time.
     let mut file = fs::OpenOptions::new().append(true).open(path)?;

@@ -3,6 +3,7 @@
 mod data;
 mod defaults;
 mod group;
+mod hooks;
 mod identity;
 mod own_servers;
 mod refresh;

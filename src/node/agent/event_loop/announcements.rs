@@ -7,6 +7,7 @@ use chronik_core::{
     machine::Machine,
     membership::ReservedTag,
     mode::shows_server,
+    succession::Going,
     view::{announced_check, check_failures, check_results, endpoint_ips},
 };
 
@@ -103,13 +104,14 @@ fn set_tags(
     now: Instant,
 ) {
     let detach = *channels.detach.borrow();
+    let turn = *channels.seat_turn.borrow();
     let (results, announced) = {
         let own_checks = channels.endpoint_checks.borrow();
         (own_checks.results(), own_checks.announced())
     };
     let check_specs = announced_check::encode(&announced);
     // On another host, the present address may be that of an unrelated container.
-    let is_withdrawn = *channels.is_draining.borrow() || is_address_pending;
+    let is_withdrawn = *channels.is_draining.borrow() || turn.is_draining || is_address_pending;
     let checks = check_results::encode(
         &results,
         &machine.gossip().own_metadata().endpoints,
@@ -135,5 +137,10 @@ fn set_tags(
 
     machine.request_succession(*channels.succession_request.borrow());
     machine.set_replace_after(*channels.replace_after.borrow());
-    machine.set_retiring(*channels.is_retiring.borrow());
+    let going = if *channels.is_retiring.borrow() {
+        Some(Going::Permanently)
+    } else {
+        turn.is_wanted.then_some(Going::Temporarily)
+    };
+    machine.set_going(going);
 }

@@ -1,6 +1,6 @@
 //! Runs the handlers of `--on`. Each has its own queue, and reads its events as lines of JSON on standard input.
 
-use std::{convert::Infallible, time::Duration};
+use std::{collections::VecDeque, convert::Infallible, time::Duration};
 
 use chronik_core::{membership::ReservedTag, string_enum::StringEnum as _};
 use chronik_os::clock::now;
@@ -8,18 +8,18 @@ use chronik_providers::subprocess::run_handler;
 use futures_util::future::join_all;
 use tokio::{process::Command, sync::watch, time::timeout};
 
-use super::queue::EventQueue;
+use super::{queue::EventQueue, seat_changes};
 use crate::{
-    api::notices,
+    api::{notices, peers::Peer},
     config::event_hook::EventHook,
     handle::{Handle, Stopped},
-    notice::{Event, EventName},
+    notice::Event,
     snapshot::Snapshot,
 };
 
 /// Timeout for one run of a handler.
 const HOOK_TIMEOUT: Duration = Duration::from_secs(30);
-/// The delay before a failed run with the list of servers is repeated. It doubles up to [`MAX_RETRY_DELAY`].
+/// The delay before a failed run with a state is repeated. It doubles up to [`MAX_RETRY_DELAY`].
 const MIN_RETRY_DELAY: Duration = Duration::from_secs(1);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
 
@@ -57,21 +57,26 @@ impl Handler {
         }
     }
 
-    /// Runs the command on the queued events, one run at a time. Only a run with the list of servers is repeated after
-    /// a failure, because that describes a state, and the other events may trigger an action.
+    /// Runs the command on the queued events, one run at a time. Only a run with a state is repeated after a failure,
+    /// because the other events may trigger an action.
     async fn run(&self, handle: &Handle) -> Result<Infallible, Stopped> {
-        let mut failed_list: Option<Event> = None;
+        let mut failed_states = VecDeque::<Event>::new();
         let mut retry_delay = MIN_RETRY_DELAY;
         let mut retry_at = now();
 
         loop {
-            let batch = match &failed_list {
-                Some(list) => {
-                    let remaining = retry_at.saturating_duration_since(now());
-                    let next = timeout(remaining, self.next_batch()).await;
-                    next.unwrap_or_else(|_| vec![list.clone()])
-                }
-                None => self.next_batch().await,
+            let batch = if failed_states.is_empty() {
+                self.next_batch().await
+            } else {
+                let remaining = retry_at.saturating_duration_since(now());
+                let next = timeout(remaining, self.next_batch()).await;
+                next.unwrap_or_else(|_| {
+                    Vec::from_iter(
+                        failed_states
+                            .pop_front()
+                            .filter(|state| is_still_due(state, handle)),
+                    )
+                })
             };
             let Some(first) = batch.first() else {
                 continue;
@@ -92,14 +97,14 @@ impl Handler {
                 );
             }
 
-            if first.kind != EventName::ServersChanged {
+            if !first.is_state() {
                 continue;
             }
+            failed_states.retain(|state| state.kind != first.kind);
             if result.is_ok() {
-                failed_list = None;
                 retry_delay = MIN_RETRY_DELAY;
             } else {
-                failed_list = Some(first.clone());
+                failed_states.push_back(first.clone());
                 retry_at = now() + retry_delay;
                 retry_delay = MAX_RETRY_DELAY.min(retry_delay * 2);
             }
@@ -142,6 +147,10 @@ impl Handler {
             }
         }
 
+        if let Some(peers) = &event.peers {
+            let hosts = peers.iter().map(|peer| Peer::of(peer).host);
+            shell.env("CHRONIK_PEERS", Vec::from_iter(hosts).join(","));
+        }
         if let Some(received) = &event.user {
             shell.env("CHRONIK_USER_EVENT", &received.event.name);
             shell.env("CHRONIK_USER_PAYLOAD", &received.event.payload);
@@ -154,6 +163,11 @@ impl Handler {
 pub(crate) async fn run_hooks(handlers: Vec<Handler>, handle: Handle) -> Infallible {
     join_all(handlers.iter().map(|handler| handler.run(&handle))).await;
     std::future::pending().await
+}
+
+/// Returns false for a move of the seats that another host now handles.
+fn is_still_due(state: &Event, handle: &Handle) -> bool {
+    state.peers.is_none() || seat_changes::acts_for_all(&handle.snapshot())
 }
 
 fn json_lines(events: &[Event], snapshot: &Snapshot) -> String {

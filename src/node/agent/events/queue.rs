@@ -14,15 +14,15 @@ pub(super) struct EventQueue {
 }
 
 impl EventQueue {
-    /// Adds an event. A list of servers replaces the one that waits, and is the only event that a full queue never drops.
+    /// Adds an event. A state replaces the one that waits, and is the only event that a full queue never drops.
     pub(super) fn push(&mut self, event: Event) {
-        let is_list = |event: &Event| event.kind == EventName::ServersChanged;
-        if is_list(&event) {
-            self.events.retain(|queued| !is_list(queued));
+        if event.is_state() {
+            self.events
+                .retain(|queued| !queued.is_state() || queued.kind != event.kind);
         }
 
         if self.events.len() == MAX_QUEUED
-            && let Some(oldest) = self.events.iter().position(|queued| !is_list(queued))
+            && let Some(oldest) = self.events.iter().position(|queued| !queued.is_state())
         {
             self.events.remove(oldest);
             self.dropped += 1;

@@ -21,7 +21,9 @@ use super::{
 };
 use crate::{
     agent::{
-        events::{server_changes::ServerChanges, snapshot_diff::SnapshotDiffer},
+        events::{
+            seat_changes::SeatChanges, server_changes::ServerChanges, snapshot_diff::SnapshotDiffer,
+        },
         seeds::provider_reports::ProviderReports,
     },
     handle::LoopChannels,
@@ -88,6 +90,7 @@ pub(crate) struct Publisher {
     latest: Arc<Snapshot>,
     /// Wakes the readers that wait for a change.
     snapshots: watch::Sender<Arc<Snapshot>>,
+    seat_changes: SeatChanges,
     server_changes: ServerChanges,
     differ: SnapshotDiffer,
     reasons: ReasonLog,
@@ -128,6 +131,7 @@ impl Publisher {
             server: None,
             latest: first,
             snapshots,
+            seat_changes: SeatChanges::default(),
             server_changes: ServerChanges::default(),
             differ,
             reasons: ReasonLog::default(),
@@ -317,6 +321,7 @@ impl Publisher {
 
         let mut notices = self.differ.diff(&last, &next, &status);
         notices.extend(operator_notices);
+        notices.extend(self.seat_changes.poll(&next));
         // A list of voters can be known while the agent is still joining, but may yet grow.
         let list = view.members().and(servers.list.as_ref().ok());
         notices.extend(

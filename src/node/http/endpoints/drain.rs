@@ -1,29 +1,20 @@
-//! Handles `POST /v1/drain`, which takes this host out of the answers to clients, or puts it back.
+//! Carries out `POST /v1/drain`, which takes this host out of the answers to clients, or puts it back.
 //!
 //! The host announces a drain among the results of its checks (`core/view/check_results`).
 
 use std::time::{Duration, Instant};
 
-use axum::{
-    body::Body,
-    extract::State,
-    http::{HeaderMap, StatusCode},
-    response::Response,
-};
+use axum::{http::StatusCode, response::Response};
 use chronik_core::{
-    membership::MemberStatus,
-    mode::{ServerSigns, expects_cluster},
-    node::Role,
-    view::check_results,
+    membership::MemberStatus, mode::expects_cluster, node::Role, view::check_results,
 };
 use chronik_rules::status::list;
 use tokio::time::timeout;
 
 use crate::{
-    api::drain::{DrainRequest, DrainResponse},
+    api::drain::DrainResponse,
     handle::{Handle, Stopped},
     http::{
-        request::body::read_json,
         response::{
             json::{json, ok_response},
             problem::Problem,
@@ -35,7 +26,6 @@ use crate::{
     storage::drain_record,
 };
 
-const BODY_HINT: &str = r#"send {"draining":true} or {"draining":false}"#;
 /// Time for a message from any member to show in a snapshot. It covers several probes of the slowest profile.
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(10);
 const CONTACT_POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -44,21 +34,8 @@ const MAX_NAMES: usize = 5;
 
 /// Responds to a drain once clients have had `--drain-time` to leave. The drain stays in effect after a 503, which means
 /// that the other members may not know of it yet.
-pub(crate) async fn post(
-    State(api): State<Api>,
-    headers: HeaderMap,
-    body: Body,
-) -> Result<Response, Problem> {
-    let DrainRequest { draining } = read_json(&headers, body, BODY_HINT).await?;
-    if draining && has_server(&api) {
-        return Err(Problem::conflict(
-            &"this host has a server, which its cluster may need: \
-              use `maintenance run`, which drains it when that is safe",
-        ));
-    }
-
-    let _permit = api.acquire_long_poll_permit()?;
-    let mut warnings = Vec::from_iter(set_draining(&api, draining).await?);
+pub(crate) async fn respond(api: &Api, draining: bool) -> Result<Response, Problem> {
+    let mut warnings = Vec::from_iter(set_draining(api, draining).await?);
     let announced_at = wait_for_announcement(&api.handle, draining).await?;
 
     if draining {
@@ -68,16 +45,6 @@ pub(crate) async fn post(
         warnings.extend(failed_members_warning(&api.handle.snapshot()));
     }
     Ok(ok_response(json(&DrainResponse { draining, warnings })))
-}
-
-fn has_server(api: &Api) -> bool {
-    let snapshot = api.handle.snapshot();
-    // The snapshot shows a driver only after its first poll.
-    let signs = ServerSigns {
-        has_driver: api.shared.driver.is_some(),
-        ..snapshot.server_signs()
-    };
-    signs.is_server_host(snapshot.myself())
 }
 
 /// Stores the change and passes it to the event loop. A failed write gives only a warning, because a broken disk is a

@@ -12,7 +12,7 @@ use chronik_core::{
     bootstrap::ForgetRefused,
     mode::VoterSource,
     node::NodeId,
-    succession::{has_quorum_after_retirements, is_retirement_known, replaces_voters},
+    succession::{Going, MustStay, is_retirement_known},
 };
 use chronik_rules::survivors;
 use tokio::time::timeout;
@@ -33,10 +33,8 @@ use crate::{
     snapshot::Snapshot,
 };
 
-/// How long a permanent leave waits for the voters to take note.
-const RETIREMENT_TIMEOUT: Duration = Duration::from_secs(5);
-const LAST_COPY: &str = "this host may have the last copy of the data: wait until another server has reported \
-                         data; the agent keeps running";
+/// How long a permanent leave waits for the voters to agree, and then to take note.
+const RETIREMENT_TIMEOUT: Duration = Duration::from_secs(10);
 const JOIN_BODY_HINT: &str = r#"send {"addrs":["10.0.0.1:7946"]}"#;
 
 /// Handles `POST /v1/join`. The status is 200 even if no address responds; the body has the result for each.
@@ -64,7 +62,7 @@ pub(crate) async fn leave(State(api): State<Api>) -> Result<Response, Problem> {
     Ok(ok_response(json(&api::LeaveResponse { left: true })))
 }
 
-/// Tells the voters that this host will not return, and then leaves.
+/// Leaves once the voters have agreed that this host may go permanently.
 pub(crate) async fn leave_for_good(State(api): State<Api>) -> Result<Response, Problem> {
     let handle = &api.handle;
     if handle.roster().source != VoterSource::Agents {
@@ -73,51 +71,31 @@ pub(crate) async fn leave_for_good(State(api): State<Api>) -> Result<Response, P
         ));
     }
 
-    // The announcement frees the seat, so this check comes before it. It is repeated below, because two may leave at once.
-    refuse_last_copy(&handle.snapshot())?;
-
     let mut retirement = Retirement::announce(handle);
-    let is_known = |snapshot: &Snapshot| {
+    let mut answer = Err(MustStay::Agreeing);
+    let is_decided = |snapshot: &Snapshot| {
+        answer = snapshot.roster.list.check_going(Going::Permanently);
         let cluster = snapshot.founding.cluster.as_ref();
-        cluster.is_none_or(|cluster| {
-            is_retirement_known(snapshot.about.id, cluster, &snapshot.membership)
-        })
+        match answer {
+            // An agent of 0.9.0 does not read the mark of the seat.
+            Ok(()) => cluster.is_none_or(|cluster| {
+                is_retirement_known(snapshot.about.id, cluster, &snapshot.membership)
+            }),
+            Err(MustStay::Agreeing) => false,
+            Err(_) => true,
+        }
     };
-    timeout(RETIREMENT_TIMEOUT, handle.wait_for(is_known))
+    timeout(RETIREMENT_TIMEOUT, handle.wait_for(is_decided))
         .await
         .ok();
 
-    let snapshot = handle.snapshot();
-    refuse_last_copy(&snapshot)?;
-    if would_end_quorum(&snapshot) {
-        return Err(Problem::conflict(
-            &"this would end the quorum permanently, because too few other voters stay; \
-              the agent keeps running",
-        ));
+    if let Err(reason) = answer {
+        return Err(Problem::conflict(&format!(
+            "{reason}; the agent keeps running: repeat the command once `chronik-agent health --for caught-up` passes"
+        )));
     }
-
     retirement.is_final = true;
     leave(State(api.clone())).await
-}
-
-fn refuse_last_copy(snapshot: &Snapshot) -> Result<(), Problem> {
-    let last_copies = &snapshot.roster.list.last_copies;
-    if last_copies.contains(&snapshot.about.id) {
-        return Err(Problem::conflict(&LAST_COPY));
-    }
-    Ok(())
-}
-
-/// Returns true if the quorum needs this host's vote. With `--replace-voters`, a handover or a new list may still save it.
-fn would_end_quorum(snapshot: &Snapshot) -> bool {
-    let me = snapshot.about.id;
-    let Some(cluster) = &snapshot.founding.cluster else {
-        return false;
-    };
-
-    cluster.has_voter(me)
-        && !snapshot.myself().is_some_and(replaces_voters)
-        && !has_quorum_after_retirements(me, cluster, &snapshot.membership)
 }
 
 /// The announcement of a permanent leave. It is withdrawn if the request is refused or abandoned.
@@ -128,8 +106,7 @@ struct Retirement<'a> {
 
 impl<'a> Retirement<'a> {
     fn announce(handle: &'a Handle) -> Self {
-        handle.channels.is_retiring.send_replace(true);
-        handle.channels.refresh.notify_one();
+        handle.set_retiring(true);
         Self {
             handle,
             is_final: false,
@@ -139,8 +116,7 @@ impl<'a> Retirement<'a> {
 
 impl Drop for Retirement<'_> {
     fn drop(&mut self) {
-        self.handle.channels.is_retiring.send_replace(self.is_final);
-        self.handle.channels.refresh.notify_one();
+        self.handle.set_retiring(self.is_final);
     }
 }
 

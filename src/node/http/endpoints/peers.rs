@@ -1,6 +1,6 @@
 //! Handles `/v1/peers`, which gives a server its seat and its peers, and an operator's changes to the seats.
 
-use std::{net::IpAddr, num::NonZeroU16};
+use std::num::NonZeroU16;
 
 use axum::{
     body::Body,
@@ -8,9 +8,7 @@ use axum::{
     http::{HeaderMap, Uri},
     response::{IntoResponse as _, Response},
 };
-use chronik_core::succession::{
-    Asker, CREATOR_ORDER_TIMEOUT, DataIdentity, NoPeers, PeerStatus, Peers,
-};
+use chronik_core::succession::{Asker, CREATOR_ORDER_TIMEOUT, DataIdentity, NoPeers, Peers};
 use tokio::time::{sleep, timeout};
 
 use super::{
@@ -159,27 +157,11 @@ fn parse_port(text: &str) -> Result<NonZeroU16, Problem> {
 }
 
 fn to_api(answer: Peers) -> schema::Peers {
-    let peers = answer.peers.into_iter().map(|peer| schema::Peer {
-        seat: peer.seat,
-        ordinal: peer.ordinal,
-        name: peer.name,
-        host: match peer.ip {
-            IpAddr::V4(ip) => ip.to_string(),
-            IpAddr::V6(ip) => format!("[{ip}]"),
-        },
-        status: match peer.status {
-            PeerStatus::Alive => schema::PeerStatus::Alive,
-            PeerStatus::Down => schema::PeerStatus::Down,
-            PeerStatus::Gone => schema::PeerStatus::Gone,
-        },
-        has_data: peer.has_data,
-    });
-
     schema::Peers {
         cluster_id: answer.cluster_id,
         seat: answer.seat,
         ordinal: answer.ordinal,
         create: answer.create,
-        peers: peers.collect(),
+        peers: answer.peers.iter().map(schema::Peer::of).collect(),
     }
 }

@@ -1,8 +1,10 @@
 //! Works with this instance's Auto Scaling group. With `--aws-lifecycle-hook`, when EC2 announces the termination of the
-//! instance, the agent removes its server from the cluster, completes the lifecycle hook and stops.
+//! instance, the agent holds the lifecycle hook until the cluster can do without this host, completes it and stops.
 
 mod data_copy;
 mod group_health;
+mod handover;
+mod heartbeat;
 mod launch_hook;
 mod report_rule;
 
@@ -11,26 +13,13 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-use chronik_core::{
-    membership_rpc::{ChangeOperation, ChangeResponse, ChangeResultKind, ChangeTarget},
-    node::NodeId,
-};
 use chronik_providers::{Ec2Lifecycle, TerminationNotice};
 use tokio::time::sleep;
 
-use self::data_copy::DataCopy;
-use crate::{
-    config::Config,
-    handle::{Handle, live_config::LiveConfig},
-    operator::repair::change_request,
-    snapshot::Snapshot,
-    storage::removal_record,
-};
+use crate::handle::{Handle, live_config::LiveConfig};
 
 /// Interval between reads of the instance metadata, as AWS recommends for spot instances.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// Interval between the steps of the removal.
-const STEP_INTERVAL: Duration = Duration::from_millis(500);
 /// The time from a spot notice to the termination. It bounds the effect of a wrong wall clock.
 const SPOT_NOTICE_PERIOD: Duration = Duration::from_secs(120);
 
@@ -43,7 +32,7 @@ pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) {
     );
 }
 
-/// Waits for a termination notice, removes the local server, completes the lifecycle hook and makes the agent leave.
+/// Waits for a termination notice, hands this host's part over, completes the lifecycle hook and makes the agent leave.
 /// Returns at once without `--aws-lifecycle-hook`.
 async fn watch_termination(handle: Handle, configuration: LiveConfig) {
     let hook = configuration.now().config.aws_hooks.termination.clone();
@@ -54,15 +43,16 @@ async fn watch_termination(handle: Handle, configuration: LiveConfig) {
     let (instance, notice) = wait_for_notice(&handle).await;
     tracing::info!(
         ?notice,
-        "this instance is about to be terminated; handing over the server's vote"
+        "this instance is about to be terminated; waiting until the cluster can do without it"
     );
 
     let action = format!("complete the lifecycle hook {hook}");
     loop {
-        // Each attempt checks the removal again. `watch_deadline` only publishes the time of a spot interruption, and
+        // Each attempt checks the handover again. `watch_deadline` only publishes the time of a spot interruption, and
         // does not end the wait.
         tokio::select! {
-            () = remove_local_server(&handle, &configuration) => {}
+            () = Box::pin(handover::wait(&handle, &configuration)) => {}
+            never = Box::pin(heartbeat::send(&handle, &hook, "Terminating:Wait", || handover::can_succeed(&handle))) => match never {},
             never = watch_deadline(&handle, &instance) => match never {},
         }
 
@@ -144,85 +134,4 @@ async fn watch_deadline(handle: &Handle, instance: &Ec2Lifecycle) -> Infallible 
         }
         sleep(POLL_INTERVAL).await;
     }
-}
-
-/// Removes the local server as `leave --for-good` does. There is no timeout: a voter that cannot be removed safely is
-/// most useful if it runs until the hook expires.
-async fn remove_local_server(handle: &Handle, configuration: &LiveConfig) {
-    let mut logged = String::new();
-    while let Some(progress) = removal_step(handle, &configuration.now().config.clone()).await {
-        if progress != logged {
-            tracing::info!(
-                progress,
-                "removing the local server before the instance is terminated"
-            );
-            logged = progress;
-        }
-        sleep(STEP_INTERVAL).await;
-    }
-}
-
-/// Takes the next step of the removal and describes it. Returns `None` once the instance may be terminated.
-async fn removal_step(handle: &Handle, config: &Config) -> Option<String> {
-    // Without a driver, there is no server to remove, so the instance may go.
-    let has_driver = config.server.is_some();
-    if !has_driver {
-        return None;
-    }
-
-    // The first request is a dry run. If it returns a plan, the second confirms it with the plan's ticket.
-    let me = handle.snapshot().about.id;
-    let node = me.to_string();
-    let send = |ticket| {
-        change_request::forward(
-            handle,
-            (ChangeOperation::Remove, ChangeTarget::new(&node)),
-            ticket,
-        )
-    };
-    let response = match send(None).await {
-        Ok(ChangeResponse {
-            verdict: ChangeResultKind::Plan,
-            ticket: ticket @ Some(_),
-            ..
-        }) => send(ticket).await,
-        other => other,
-    };
-
-    let snapshot = handle.snapshot();
-    // Even a removed server keeps its instance if its data may be another cluster's, or may have writes that the other
-    // side of a recovery lacks.
-    let objection_to_deleting = || DataCopy::of(&snapshot, me).objection().map(str::to_owned);
-    // The request has failed, so the leader's agent cannot say whether the server is needed. The local state decides.
-    let Ok(ChangeResponse { verdict, text, .. }) = response else {
-        if may_be_needed(&snapshot, me) {
-            return Some("waiting for the leader's agent".to_owned());
-        }
-        return objection_to_deleting();
-    };
-
-    // `Made` means that this request has changed the membership. The removal is recorded, so that the server does not
-    // rejoin. Only `Done`, the answer once nothing is left to do, lets the instance go.
-    if verdict == ChangeResultKind::Made {
-        let written = removal_record::write(config);
-        handle
-            .operator
-            .repair
-            .record_write(removal_record::SUBJECT, &written);
-    }
-    if verdict != ChangeResultKind::Done {
-        return Some(text);
-    }
-    objection_to_deleting()
-}
-
-/// Returns true if the cluster is established, and the local server is one of its voters or has data. Without a leader,
-/// a spare may have the best copy that is left.
-fn may_be_needed(snapshot: &Snapshot, me: NodeId) -> bool {
-    let Some(cluster) = &snapshot.founding.cluster else {
-        return false;
-    };
-    let server = snapshot.founding.server.as_ref();
-    let has_data = server.is_some_and(|server| server.report.has_state);
-    cluster.established && (has_data || cluster.has_voter(me))
 }

@@ -684,14 +684,18 @@ impl Reconciler {
         let is_numbered = me.is_some_and(|me| me.number.is_some());
 
         // A member number does not identify the data. If the driver cannot read an identity from the data either, the
-        // id and the start counter of the last report, which `exec` stores with the data, are kept.
-        let kept_report = if is_numbered && !has_identity_in_data {
-            last_report
-        } else {
-            None
-        };
-        let server_id = match kept_report {
-            Some(kept) => Some(kept.server_id.clone()),
+        // id and the counter that `exec` stores with the data are kept, even through a restart of this agent.
+        let reported = last_report.map(|report| (&report.server_id, report.starts));
+        let stored = snapshot
+            .founding
+            .own_data
+            .as_ref()
+            .map(|data| (&data.server_id, data.starts));
+        let kept = reported
+            .or(stored)
+            .filter(|_kept| is_numbered && !has_identity_in_data);
+        let server_id = match kept {
+            Some((id, _)) => Some(id.clone()),
             None => response.identity.server_id(kind),
         };
         let Some(server_id) = server_id else {
@@ -726,7 +730,10 @@ impl Reconciler {
             applied = Some(self.progress.next(index, version, &response.members));
         }
 
-        let starts = kept_report.and_then(|kept| kept.starts).or(applied);
+        let starts = match kept {
+            Some((_, at_start)) => at_start.max(self.handle.operator.turns.launch_counter(now())),
+            None => applied,
+        };
         let report = ServerReport::running(server_id, cluster_id, starts);
         self.handle.attest(report).await?;
         Ok(())

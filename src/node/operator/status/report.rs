@@ -28,8 +28,8 @@ use crate::{
         backup::{BackupEntry, BackupStatus, LastRecovery, RecoveryTag},
         failure_domains::{self, FailureDomain},
         status::{
-            AgentCounts, ClusterStatus, NextAction, ProviderStatus, StatusProblem, StatusView,
-            VoterStatus,
+            AgentCounts, ClusterStatus, NextAction, ProviderStatus, SeatCopies, StatusProblem,
+            StatusView, VoterStatus,
         },
     },
     operator::{backup::state::BackupLink, repair::state::RepairState, state::OperatorState},
@@ -289,6 +289,9 @@ impl Sources<'_> {
             next_action: problem.next.clone().and_then(|next| self.next_action(next)),
         });
 
+        let roster = &snapshot.roster;
+        let has_seats = roster.source == chronik_core::mode::VoterSource::Agents;
+
         ClusterStatus {
             index: state.status.get().index,
             cluster: snapshot.about.cluster.clone(),
@@ -308,6 +311,7 @@ impl Sources<'_> {
             local_progress: status.local_progress,
             failure_domains: self.failure_domains(status),
             voters: voters.collect(),
+            copies: has_seats.then(|| SeatCopies::of(&roster.list.copies, snapshot.about.id)),
             backup: self
                 .state
                 .backup

@@ -8,15 +8,18 @@ use axum::{
 };
 use chronik_core::{
     node::Role,
+    succession::MustStay,
     turn::{self, Ask, HostTurn, Purpose, RestartFacts, RestartRefusal, RestartResponse},
 };
 use chronik_os::clock::now;
 use chronik_rules::{defrag, planner::Finding, status::Code};
 use chronik_servers::LocalServerState;
 
+use super::seat_turn;
 use crate::{
     api::maintenance::parse_duration,
     api::maintenance::{DEFAULT_TURN_TIMEOUT, TurnRequest, TurnStatus},
+    handle::Handle,
     http::{
         request::{body::read_json, query::Query},
         response::{
@@ -35,6 +38,25 @@ const CANCELLED: &str =
     "this request is cancelled: follow `chronik-agent status`, and ask again if the update is safe";
 const ACCEPT_COST: &str = "`chronik-agent status` names that data: accept this with --i-will-lose-data, or with the \
                            FleetLock group i-will-lose-data";
+
+/// What is known about the local server before it is polled.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Server {
+    pub(crate) has_driver: bool,
+    /// What a restart may cost while the server's state is unknown.
+    pub(crate) worst_cost: Option<&'static str>,
+}
+
+impl Server {
+    fn of(api: &Api) -> Self {
+        let driver = api.shared.driver.as_deref();
+        Self {
+            has_driver: driver.is_some(),
+            // This driver instance has never polled the server, so it reports the worst cost.
+            worst_cost: driver.and_then(|driver| driver.restart_cost()),
+        }
+    }
+}
 
 pub(crate) async fn get(
     State(api): State<Api>,
@@ -71,7 +93,7 @@ pub(crate) async fn delete(State(api): State<Api>, uri: Uri) -> Result<Response,
 
     match query.one("node")? {
         Some(name) => dismiss(&api, name)?,
-        None => release(&api, query.one("owner")?.or(query.one("failed")?)),
+        None => release(&api.handle, query.one("owner")?.or(query.one("failed")?)),
     }
     Ok(ok_response(json(&status(&api))))
 }
@@ -96,22 +118,23 @@ pub(crate) fn request(
     let timeout = parse_duration(timeout.as_deref().unwrap_or(DEFAULT_TURN_TIMEOUT))
         .map_err(Problem::bad_request)?;
 
-    // Without a driver, only a host that has no server gets a turn, and it gets one at once.
     if api.shared.driver.is_none() {
         let snapshot = api.handle.snapshot();
         let may_have_server = snapshot.myself().is_none_or(|me| me.role == Role::Server);
-        if may_have_server {
+        if !may_have_server {
+            return Ok(TurnStatus {
+                state: turn::State::Granted,
+                owner: Some(owner),
+                reason: None,
+                ..status(api)
+            });
+        }
+        if !seat_turn::applies(&snapshot) {
             return Err(Problem::conflict(
-                &"this agent cannot tell when its server may stop: start it with --server, or \
-                  with --role observer if the host has no server",
+                &"this agent has neither a driver nor seats, so it cannot tell when its server may stop: \
+                  start it with --server, or with --role observer if the host has no server",
             ));
         }
-        return Ok(TurnStatus {
-            state: turn::State::Granted,
-            owner: Some(owner),
-            reason: None,
-            ..status(api)
-        });
     }
 
     let ask = Ask {
@@ -120,28 +143,42 @@ pub(crate) fn request(
         timeout,
         until,
     };
-    request_restart(api, &ask, i_will_lose_data)
+    request_restart(&api.handle, Server::of(api), &ask, i_will_lose_data)
+        .map_err(|why| Problem::conflict(&why))
 }
 
 /// Requests or renews this host's turn for `ask`, and returns the status for that client. The status is `Waiting` with
 /// a reason if the turn is suspended or another client asked first. A request that is cancelled gives an error.
-fn request_restart(api: &Api, ask: &Ask, i_will_lose_data: bool) -> Result<TurnStatus, Problem> {
-    let turns = &api.handle.operator.turns;
-    let repair = api.handle.operator.repair.get();
-    let snapshot = api.handle.snapshot();
+pub(crate) fn request_restart(
+    handle: &Handle,
+    server: Server,
+    ask: &Ask,
+    i_will_lose_data: bool,
+) -> Result<TurnStatus, String> {
+    let turns = &handle.operator.turns;
+    let repair = handle.operator.repair.get();
+    let snapshot = handle.snapshot();
     let me = snapshot.about.id;
 
     // Another host's failed or overdue restart stops a rollout, so that a bad update does not reach every host.
     let failed_turn = repair.shared.failed_turn(me, turns.turn().ledger());
-    let planner_refusal = finding(api, &Code::TurnRefused);
-    let cost = restart_cost(api);
-    let facts = RestartFacts {
-        is_rollout_stopped: failed_turn.is_some(),
-        risks_data: !i_will_lose_data && cost.is_some(),
-        is_server_needed: repair.shared.depends_on(me, &snapshot.membership),
-        is_server_down: repair.server_health.state == LocalServerState::Down,
-        lacks_verdict: repair.verdict.current.is_none(),
-        is_refused: planner_refusal.is_some(),
+    let planner_refusal = finding(handle, &Code::TurnRefused);
+    let cost = restart_cost(handle, server);
+    let (facts, why_never) = if server.has_driver {
+        let facts = RestartFacts {
+            is_rollout_stopped: failed_turn.is_some(),
+            risks_data: !i_will_lose_data && cost.is_some(),
+            is_server_needed: repair.shared.depends_on(me, &snapshot.membership),
+            is_server_down: repair.server_health.state == LocalServerState::Down,
+            lacks_verdict: repair.verdict.current.is_none(),
+            is_refused: planner_refusal.is_some(),
+        };
+        (facts, planner_refusal.unwrap_or_default())
+    } else {
+        (
+            seat_turn::restart_facts(&snapshot),
+            seat_turn::TOO_FEW_SEATS.to_owned(),
+        )
     };
 
     let mut response = RestartResponse::Open;
@@ -153,7 +190,7 @@ fn request_restart(api: &Api, ask: &Ask, i_will_lose_data: bool) -> Result<TurnS
     });
     // There is no state if the request was cancelled, or if a defragmentation has asked for the turn first.
     let state = turn_after.request_state().unwrap_or(turn::State::Waiting);
-    let status = describe(api, &turn_after, state);
+    let status = describe(handle, server, &turn_after, state);
 
     let reason = match response {
         RestartResponse::Open => return Ok(status),
@@ -173,9 +210,9 @@ fn request_restart(api: &Api, ask: &Ask, i_will_lose_data: bool) -> Result<TurnS
                     format!("{failure}; {CANCELLED}")
                 }
                 RestartRefusal::RisksData => format!("{}; {ACCEPT_COST}", cost.unwrap_or_default()),
-                RestartRefusal::ByPlanner => planner_refusal.unwrap_or_default(),
+                RestartRefusal::ByPlanner => why_never,
             };
-            return Err(Problem::conflict(&why));
+            return Err(why);
         }
     };
     Ok(TurnStatus {
@@ -186,9 +223,9 @@ fn request_restart(api: &Api, ask: &Ask, i_will_lose_data: bool) -> Result<TurnS
 }
 
 /// Returns what a restart costs, if the local server may be serving data that cannot do without it.
-fn restart_cost(api: &Api) -> Option<&'static str> {
-    let snapshot = api.handle.snapshot();
-    let health = api.handle.operator.repair.get().server_health.clone();
+fn restart_cost(handle: &Handle, server: Server) -> Option<&'static str> {
+    let snapshot = handle.snapshot();
+    let health = handle.operator.repair.get().server_health.clone();
 
     let is_voter = snapshot
         .founding
@@ -206,13 +243,11 @@ fn restart_cost(api: &Api) -> Option<&'static str> {
         return None;
     }
 
-    // The server's health says nothing about its data. This driver instance has never polled the server, so it reports
-    // the worst cost.
-    api.shared.driver.as_deref()?.restart_cost()
+    server.worst_cost
 }
 
-pub(super) fn release(api: &Api, owner: Option<&str>) {
-    api.handle
+pub(crate) fn release(handle: &Handle, owner: Option<&str>) {
+    handle
         .operator
         .turns
         .turn
@@ -230,7 +265,7 @@ fn dismiss(api: &Api, name: &str) -> Result<(), Problem> {
 
     if api.shared.driver.is_none() {
         return Err(Problem::conflict(
-            &"only an agent with --server can end another host's turn",
+            &"only an agent with --server can end another host's turn: release it on that host, or replace that host",
         ));
     }
     if !open_turns.iter().any(|host| host == name) {
@@ -249,31 +284,42 @@ fn dismiss(api: &Api, name: &str) -> Result<(), Problem> {
 
 pub(crate) fn status(api: &Api) -> TurnStatus {
     let own = api.handle.operator.turns.turn();
-    describe(api, &own, own.state(api.handle.snapshot().about.id))
+    describe(
+        &api.handle,
+        Server::of(api),
+        &own,
+        own.state(api.handle.snapshot().about.id),
+    )
 }
 
 /// Builds the API's view of this host's turn `own` in `state`: why it waits or is overdue, and which hosts hold the
 /// turn or have not come back.
-fn describe(api: &Api, own: &HostTurn, state: turn::State) -> TurnStatus {
-    let repair = api.handle.operator.repair.get();
+fn describe(handle: &Handle, server: Server, own: &HostTurn, state: turn::State) -> TurnStatus {
+    let repair = handle.operator.repair.get();
     // The turn and the planners' shared state each have a copy of the replicated ledger. The greater copy is the newer
     // one.
     let ledger = own.ledger().max(&repair.shared.turns);
 
     let reason = match state {
+        turn::State::Waiting if !server.has_driver => {
+            let reason = seat_turn::check(&handle.snapshot()).err();
+            reason
+                .filter(|reason| *reason != MustStay::Agreeing)
+                .map(|reason| reason.to_string())
+        }
         // The verdict is the planner's published assessment of the cluster. The other reasons are among its findings.
         turn::State::Waiting if repair.verdict.current.is_none() => {
             Some("no agent reports that the cluster has a quorum".to_owned())
         }
-        turn::State::Waiting => finding(api, &Code::TurnWaiting),
-        turn::State::Overdue => finding(api, &Code::TurnOverdue),
+        turn::State::Waiting => finding(handle, &Code::TurnWaiting),
+        turn::State::Overdue => finding(handle, &Code::TurnOverdue),
         turn::State::Idle | turn::State::Granted | turn::State::Recovering => None,
     };
 
-    let server = api.handle.operator.turns.server.borrow();
+    let running = handle.operator.turns.server.borrow();
     TurnStatus {
         state,
-        launch: server.launch(now()).map(|launch| launch.id),
+        launch: running.launch(now()).map(|launch| launch.id),
         owner: own.ask().map(|ask| ask.owner.clone()),
         reason,
         holder: ledger.turn.as_ref().map(|turn| turn.name.clone()),
@@ -286,9 +332,9 @@ fn describe(api: &Api, own: &HostTurn, state: turn::State) -> TurnStatus {
 }
 
 /// Returns the planner's finding about this host, with its fix.
-pub(super) fn finding(api: &Api, code: &Code) -> Option<String> {
-    let repair = api.handle.operator.repair.get();
-    let name = api.handle.snapshot().myself()?.name.to_string();
+pub(super) fn finding(handle: &Handle, code: &Code) -> Option<String> {
+    let repair = handle.operator.repair.get();
+    let name = handle.snapshot().myself()?.name.to_string();
     let (verdict, _) = repair.verdict.current.as_ref()?;
 
     let Finding { message, fix, .. } = verdict

@@ -73,7 +73,7 @@ pub(crate) async fn unlock(
     body: Body,
 ) -> Result<Response, Problem> {
     let client = client(&headers, body).await?;
-    endpoint::release(&api, Some(&client.id));
+    endpoint::release(&api.handle, Some(&client.id));
     Ok(ok_response(json(&endpoint::status(&api))))
 }
 

@@ -1,11 +1,14 @@
 //! Handles `PUT /v1/server/launch`, where `exec` reports how it has started the server, and receives restart requests.
 
 use axum::{body::Body, extract::State, http::HeaderMap, response::Response};
-use chronik_core::turn::{self, Until};
+use chronik_core::{
+    succession::MustStay,
+    turn::{self, Until},
+};
 use chronik_os::clock::now;
 use chronik_rules::status::Code;
 
-use super::endpoint;
+use super::{endpoint, seat_turn};
 use crate::{
     api::restart_owner::RestartOwner,
     api::{
@@ -44,11 +47,25 @@ pub(crate) async fn put(
     }
 
     let launch = report.id;
+    let has_new_command = report.has_new_command;
     let server = &api.handle.operator.turns.server;
     server.send_modify(|server| server.handle_report(report, now()));
     release_outdated_turn(&api, launch);
 
-    let mut restart_for = pursue_automatic_restart(&api, launch);
+    let mut restart_for = if api.shared.driver.is_some() {
+        pursue_turn(
+            &api,
+            RestartOwner::AutoReplace.name(launch),
+            automatic_restart(&api),
+        )
+    } else {
+        let is_due = has_new_command && api.handle.operator.turns.window().until(now()).is_none();
+        pursue_turn(
+            &api,
+            RestartOwner::NewCommand.name(launch),
+            is_due.then(|| "its new peers".to_owned()),
+        )
+    };
     let turn = api.handle.operator.turns.turn();
     if turn.is_granted(&RestartOwner::Command.name(launch)) {
         restart_for = Some("`maintenance restart`".to_owned());
@@ -68,28 +85,36 @@ fn release_outdated_turn(api: &Api, launch: u32) {
     };
 
     let snapshot = api.handle.snapshot();
-    let is_needed = operator
-        .repair
-        .get()
-        .shared
-        .depends_on(snapshot.about.id, &snapshot.membership);
+    let is_needed = if api.shared.driver.is_some() {
+        let repair = operator.repair.get();
+        repair
+            .shared
+            .depends_on(snapshot.about.id, &snapshot.membership)
+    } else {
+        seat_turn::check(&snapshot).is_err_and(|reason| reason != MustStay::Agreeing)
+    };
     if launch_to_end != launch || is_needed {
-        endpoint::release(api, Some(&ask.owner));
+        endpoint::release(&api.handle, Some(&ask.owner));
     }
 }
 
-/// Asks for the turn while the planner finds the restart due, and withdraws the request otherwise. Returns the purpose of
-/// the restart once the turn is granted.
-fn pursue_automatic_restart(api: &Api, launch: u32) -> Option<String> {
+/// Returns the purpose for which `--auto-replace` restarts the server, while the planner finds that due.
+fn automatic_restart(api: &Api) -> Option<String> {
+    endpoint::finding(&api.handle, &Code::RestartDue)?;
+
     let turns = &api.handle.operator.turns;
-    let owner = RestartOwner::AutoReplace.name(launch);
     let is_maintenance = turns.window().until(now()).is_some();
-    let purpose = turns
+    turns
         .server
         .borrow()
-        .automatic_restart(is_maintenance, now());
-    if purpose.is_none() || endpoint::finding(api, &Code::RestartDue).is_none() {
-        endpoint::release(api, Some(&owner));
+        .automatic_restart(is_maintenance, now())
+}
+
+/// Asks for the turn while there is a `purpose`, and withdraws the request otherwise. Returns the purpose once the turn
+/// is granted.
+fn pursue_turn(api: &Api, owner: String, purpose: Option<String>) -> Option<String> {
+    if purpose.is_none() {
+        endpoint::release(&api.handle, Some(&owner));
         return None;
     }
 

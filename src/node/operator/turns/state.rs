@@ -54,6 +54,11 @@ impl Turns {
         self.server.borrow().launch(now).is_some()
     }
 
+    /// Returns the counter that `exec` has last stored with the data of its running server.
+    pub(crate) fn launch_counter(&self, now: Instant) -> Option<u64> {
+        self.server.borrow().launch(now)?.counter
+    }
+
     pub(crate) fn auto_replace_report(&self, now: Instant) -> AutoReplaceReport {
         let server = self.server.borrow();
         let launch = server.launch(now);

@@ -282,6 +282,12 @@ fn overview_rows(status: &ClusterStatus) -> Vec<(&'static str, String)> {
     if let Some(voters) = voters {
         rows.push(("Voters", voters.to_owned()));
     }
+    if let Some(copies) = status.copies.as_ref().filter(|copies| copies.has_data) {
+        rows.push((
+            "Copies",
+            format!("{} of {} complete", copies.complete, copies.wanted),
+        ));
+    }
     if let Some(backups) = &status.backup {
         rows.push(("Backup", backup(backups)));
     }

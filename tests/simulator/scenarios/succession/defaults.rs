@@ -5,7 +5,7 @@ use std::num::NonZeroU16;
 use chronik_core::{
     membership::ReservedTag,
     mode::VoterSource,
-    succession::{Departure, Participation, digest},
+    succession::{Departure, Going, Participation, digest},
 };
 
 use super::{
@@ -58,10 +58,9 @@ fn only_a_permanent_leave_frees_the_vote() {
     for is_permanent in [false, true] {
         let mut group = group_with_spare();
         if is_permanent {
-            group
-                .cluster
-                .world
-                .drive_machine(MISSING, |machine, _| machine.set_retiring(true));
+            group.cluster.world.drive_machine(MISSING, |machine, _| {
+                machine.set_going(Some(Going::Permanently))
+            });
         }
         group.run_for(3 * SECOND);
 

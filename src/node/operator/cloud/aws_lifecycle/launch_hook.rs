@@ -5,6 +5,7 @@ use std::time::Duration;
 use chronik_providers::Ec2Lifecycle;
 use tokio::time::sleep;
 
+use super::heartbeat;
 use crate::{
     api::health::HealthCheck,
     handle::{Handle, live_config::LiveConfig},
@@ -23,13 +24,30 @@ pub(super) async fn watch(handle: &Handle, configuration: &LiveConfig) {
         return;
     };
 
+    tokio::select! {
+        () = complete(handle, hook, config.server.is_some()) => {}
+        never = heartbeat::send(handle, hook, "Pending:Wait", || is_worth_waiting(handle)) => match never {},
+    }
+}
+
+/// Returns false without a quorum, or if the local server has failed to join. The group then tries another instance when
+/// the hook times out.
+fn is_worth_waiting(handle: &Handle) -> bool {
+    let snapshot = handle.snapshot();
+    let evidence = health_evidence(handle, &snapshot);
+
+    let is_in_order = evidence.status.copies.is_some() || evidence.is_voter || evidence.is_surplus;
+    is_in_order && snapshot.quorum.has_quorum()
+}
+
+async fn complete(handle: &Handle, hook: &str, has_driver: bool) {
     let action = format!("complete the launch hook {hook}");
     let mut had_passed = false;
     let mut interval = INTERVAL;
     loop {
         let evidence = health_evidence(handle, &handle.snapshot());
         // If the agent manages a server, the check counts only once the voters are known.
-        let is_polled = evidence.voters.is_some() || config.server.is_none();
+        let is_polled = evidence.voters.is_some() || !has_driver;
         let passes = is_polled && evidence.check(HealthCheck::CaughtUp).is_ok();
         let is_ready = had_passed && passes;
         had_passed = passes;

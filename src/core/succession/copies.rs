@@ -1,0 +1,260 @@
+//! Decides whether a host may go now: most copies of the data must stay, and no other host may be going.
+//!
+//! The lifecycle hooks, `leave --for-good`, maintenance turns, `drain` and the health checks all ask this rule. A holder
+//! goes only once a ballot has marked its seat, so two hosts cannot both find that the other one stays.
+
+use minicbor::{Decode, Encode};
+use serde::{Deserialize, Serialize};
+
+use crate::{bootstrap::DisplayList, node::NodeId};
+
+/// How a host takes its server out of service.
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode,
+)]
+#[serde(rename_all = "snake_case")]
+#[cbor(index_only)]
+pub enum Going {
+    /// It returns with its data.
+    #[n(0)]
+    Temporarily,
+    /// Another host takes its seat.
+    #[n(1)]
+    Permanently,
+}
+
+/// Why a host may not go now.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum MustStay {
+    #[error("this would end the quorum, because too few other voters stay")]
+    QuorumNeeded,
+    #[error("this host may have the last copy of the data")]
+    LastCopy,
+    #[error("too few other hosts have a complete copy of the data: {0}")]
+    CopyNeeded(Incomplete),
+    #[error("one host goes at a time, and {0}")]
+    OtherGoing(Incomplete),
+    #[error("the voters have yet to agree that this host goes")]
+    Agreeing,
+}
+
+/// Why a seat does not count as a copy.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Incomplete {
+    #[error("a seat is vacant")]
+    Vacancy,
+    #[error("{0} is leaving permanently")]
+    Leaving(String),
+    #[error("it is the turn of {0}")]
+    InTurn(String),
+    #[error("the agent of {0} is down")]
+    Down(String),
+    #[error("the server on {0} has not reported data")]
+    Empty(DisplayList<String>),
+    #[error("an endpoint check of {0} fails")]
+    Failing(String),
+}
+
+/// A voter on the agents' list.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Holder {
+    pub id: NodeId,
+    pub name: String,
+    pub ordinal: u32,
+    pub is_live: bool,
+    /// True if its server has data. Until any server has reported some, every one may have it.
+    pub is_full: bool,
+    pub has_failing_check: bool,
+    pub going: Option<Going>,
+}
+
+/// The copies of the data in the seats.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Copies {
+    /// The number of copies that the cluster should have.
+    pub wanted: usize,
+    /// True once any server has reported data.
+    pub has_data: bool,
+    pub holders: Vec<Holder>,
+}
+
+impl Copies {
+    /// Checks that the cluster can do without the holder `host`.
+    ///
+    /// # Errors
+    /// Fails with the first reason for it to stay.
+    pub fn check_going(&self, host: &Holder, going: Going) -> Result<(), MustStay> {
+        let others = || self.holders.iter().filter(|other| other.id != host.id);
+
+        let staying = others().filter(|other| other.is_live && other.going.is_none());
+        if staying.count() <= self.holders.len() / 2 {
+            return Err(MustStay::QuorumNeeded);
+        }
+        if let Some(other) = others().find_map(Holder::absence) {
+            return Err(MustStay::OtherGoing(other));
+        }
+        if !host.is_full {
+            return Ok(());
+        }
+
+        let Some(gap) = self.gap(host.id) else {
+            return Ok(());
+        };
+        if !others().any(|other| other.is_live && other.is_full) {
+            return Err(MustStay::LastCopy);
+        }
+        if others().filter(|other| other.is_complete()).count() <= self.wanted / 2 {
+            return Err(MustStay::CopyNeeded(gap));
+        }
+        let is_seat_being_filled = matches!(gap, Incomplete::Vacancy | Incomplete::Empty(_));
+        if is_seat_being_filled && going == Going::Permanently {
+            return Err(MustStay::OtherGoing(gap));
+        }
+        Ok(())
+    }
+
+    /// Returns what keeps the seats other than that of `host` from all having a complete copy that stays.
+    pub fn gap(&self, host: NodeId) -> Option<Incomplete> {
+        let others = || self.holders.iter().filter(|other| other.id != host);
+        if let Some(absence) = others().find_map(Holder::absence) {
+            return Some(absence);
+        }
+        if self.holders.len() < self.wanted {
+            return Some(Incomplete::Vacancy);
+        }
+
+        let empty = others().filter(|other| other.is_live && !other.is_full);
+        let empty = Vec::from_iter(empty.map(|other| other.name.clone()));
+        if !empty.is_empty() {
+            return Some(Incomplete::Empty(DisplayList(empty)));
+        }
+        others().find_map(Holder::fault)
+    }
+
+    pub fn holder(&self, id: NodeId) -> Option<&Holder> {
+        self.holders.iter().find(|holder| holder.id == id)
+    }
+
+    pub fn complete(&self) -> impl Iterator<Item = &Holder> {
+        self.holders.iter().filter(|holder| holder.is_complete())
+    }
+
+    /// Returns the host that acts for all: the oldest member with a complete copy, while most voters are alive.
+    pub fn oldest(&self) -> Option<NodeId> {
+        let live = self.holders.iter().filter(|holder| holder.is_live);
+        if live.count() <= self.holders.len() / 2 {
+            return None;
+        }
+
+        let staying = self.complete().filter(|holder| holder.going.is_none());
+        Some(staying.min_by_key(|holder| holder.ordinal)?.id)
+    }
+}
+
+impl Holder {
+    /// Returns why this holder has no complete copy.
+    pub fn fault(&self) -> Option<Incomplete> {
+        if !self.is_live {
+            Some(Incomplete::Down(self.name.clone()))
+        } else if !self.is_full {
+            Some(Incomplete::Empty(DisplayList(vec![self.name.clone()])))
+        } else if self.has_failing_check {
+            Some(Incomplete::Failing(self.name.clone()))
+        } else {
+            None
+        }
+    }
+
+    fn is_complete(&self) -> bool {
+        self.fault().is_none()
+    }
+
+    fn absence(&self) -> Option<Incomplete> {
+        Some(match self.going? {
+            Going::Temporarily => Incomplete::InTurn(self.name.clone()),
+            Going::Permanently => Incomplete::Leaving(self.name.clone()),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The first holder asks. `+` is complete, `e` empty, `d` down, `c` failing its check, `t` in its turn, `l` leaving,
+    /// and `_` a vacant seat.
+    #[test]
+    fn host_goes_only_while_most_copies_stay_and_no_other_goes() {
+        let in_turn = || Incomplete::InTurn("1".to_owned());
+        let leaving = || Incomplete::Leaving("1".to_owned());
+        let empty = || Incomplete::Empty(DisplayList(vec!["1".to_owned()]));
+        let failing = || Incomplete::Failing("1".to_owned());
+        let both = |result: Result<(), MustStay>| [result.clone(), result];
+
+        for (seats, expected) in [
+            ("+++", both(Ok(()))),
+            ("c++", both(Ok(()))),
+            ("ee+", both(Ok(()))),
+            ("+d+++", both(Ok(()))),
+            ("+", both(Err(MustStay::QuorumNeeded))),
+            ("+d+", both(Err(MustStay::QuorumNeeded))),
+            ("+t+", both(Err(MustStay::QuorumNeeded))),
+            ("+ee", both(Err(MustStay::LastCopy))),
+            ("+e+", both(Err(MustStay::CopyNeeded(empty())))),
+            ("+c+", both(Err(MustStay::CopyNeeded(failing())))),
+            ("+cc++", both(Err(MustStay::CopyNeeded(failing())))),
+            ("+t+++", both(Err(MustStay::OtherGoing(in_turn())))),
+            ("el+++", both(Err(MustStay::OtherGoing(leaving())))),
+            ("+e+++", [Ok(()), Err(MustStay::OtherGoing(empty()))]),
+            (
+                "+_+++",
+                [Ok(()), Err(MustStay::OtherGoing(Incomplete::Vacancy))],
+            ),
+        ] {
+            let copies = copies(seats);
+            let results = [Going::Temporarily, Going::Permanently]
+                .map(|going| copies.check_going(&copies.holders[0], going));
+
+            assert_eq!(results, expected, "{seats}");
+        }
+    }
+
+    #[test]
+    fn oldest_complete_copy_acts_while_there_is_a_quorum() {
+        for (seats, expected) in [
+            ("+++", Some(0)),
+            ("c++", Some(1)),
+            ("le+", Some(2)),
+            ("+dd", None),
+        ] {
+            assert_eq!(copies(seats).oldest(), expected.map(id), "{seats}");
+        }
+    }
+
+    fn id(position: u8) -> NodeId {
+        [position + 1; 16].try_into().unwrap()
+    }
+
+    fn copies(seats: &str) -> Copies {
+        let holder = |(position, state): (u8, char)| Holder {
+            id: id(position),
+            name: position.to_string(),
+            ordinal: position.into(),
+            is_live: state != 'd',
+            is_full: state != 'e',
+            has_failing_check: state == 'c',
+            going: match state {
+                't' => Some(Going::Temporarily),
+                'l' => Some(Going::Permanently),
+                _ => None,
+            },
+        };
+
+        let occupied = (0..).zip(seats.chars()).filter(|(_, state)| *state != '_');
+        Copies {
+            wanted: seats.len(),
+            has_data: true,
+            holders: occupied.map(holder).collect(),
+        }
+    }
+}

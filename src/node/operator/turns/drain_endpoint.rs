@@ -1,0 +1,70 @@
+//! Handles `POST /v1/drain`. A host with a server is drained only in its turn, because that server may then be stopped.
+
+use std::time::Duration;
+
+use axum::{body::Body, extract::State, http::HeaderMap, response::Response};
+use chronik_core::{mode::ServerSigns, turn::Until};
+
+use super::endpoint;
+use crate::{
+    api::{drain::DrainRequest, maintenance::TurnRequest},
+    http::{endpoints::drain, request::body::read_json, response::problem::Problem, state::Api},
+};
+
+const BODY_HINT: &str = r#"send {"draining":true} or {"draining":false}"#;
+const TURN_OWNER: &str = "drain";
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+pub(crate) async fn post(
+    State(api): State<Api>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, Problem> {
+    let DrainRequest { draining } = read_json(&headers, body, BODY_HINT).await?;
+    let _permit = api.acquire_long_poll_permit()?;
+
+    if !draining {
+        endpoint::release(&api.handle, Some(TURN_OWNER));
+    } else if has_server(&api) {
+        take_turn(&api).await?;
+    }
+    drain::respond(&api, draining).await
+}
+
+/// Takes this host's turn until the drain is cancelled. Fails if it would have to wait.
+async fn take_turn(api: &Api) -> Result<(), Problem> {
+    // A planner expects the server back within the turn's timeout.
+    if api.shared.driver.is_some() {
+        return Err(Problem::conflict(
+            &"this host has a server, which its cluster may need: \
+              use `maintenance run`, which drains it when that is safe",
+        ));
+    }
+
+    let request = TurnRequest {
+        owner: TURN_OWNER.to_owned(),
+        timeout: None,
+        until: Until::Released,
+        i_will_lose_data: false,
+    };
+    while !api.handle.operator.turns.turn().is_granted(TURN_OWNER) {
+        if let Some(reason) = endpoint::request(api, request.clone())?.reason {
+            endpoint::release(&api.handle, Some(TURN_OWNER));
+            return Err(Problem::conflict(&format!(
+                "this host is not drained, because {reason}"
+            )));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+fn has_server(api: &Api) -> bool {
+    let snapshot = api.handle.snapshot();
+    // The snapshot shows a driver only after its first poll.
+    let signs = ServerSigns {
+        has_driver: api.shared.driver.is_some(),
+        ..snapshot.server_signs()
+    };
+    signs.is_server_host(snapshot.myself())
+}

@@ -1,0 +1,72 @@
+//! Grants maintenance turns on a host without a driver, once the voters have marked its seat.
+
+use std::time::Duration;
+
+use chronik_core::{
+    mode::VoterSource,
+    succession::{Going, MustStay},
+    turn::{HostTurn, RestartFacts},
+    view::check_results,
+};
+use chronik_os::clock::now;
+
+use crate::{
+    handle::{Handle, SeatTurn},
+    snapshot::Snapshot,
+};
+
+const STEP_INTERVAL: Duration = Duration::from_millis(100);
+/// With fewer seats, the others are no majority.
+const MIN_SEATS: usize = 3;
+pub(super) const TOO_FEW_SEATS: &str =
+    "turns need at least three seats, because the cluster would have no quorum without this host";
+
+/// Follows this host's requests for a turn, and passes them to the event loop.
+pub(crate) async fn watch(handle: Handle) {
+    let turns = &handle.operator.turns;
+    let mut changes = turns.turn.subscribe();
+
+    while changes
+        .wait_for(|turn| HostTurn::needs_seat_marked(turn))
+        .await
+        .is_ok()
+    {
+        let snapshot = handle.snapshot();
+        if let Some(me) = snapshot.myself() {
+            let may_go = check(&snapshot).is_ok();
+            let is_server_up = !check_results::has_failing_check(me);
+            turns.turn.update(|turn| {
+                turn.observe_seat(me.id, me.name.as_str(), may_go, is_server_up, now())
+            });
+        }
+
+        let turn = turns.turn();
+        let wanted = SeatTurn {
+            is_wanted: turn.needs_seat_marked(),
+            is_draining: turn.is_draining(now()),
+        };
+        if handle.channels.seat_turn.send_replace(wanted) != wanted {
+            handle.channels.refresh.notify_one();
+        }
+        tokio::time::sleep(STEP_INTERVAL).await;
+    }
+}
+
+/// Returns true if the seats decide this host's turns.
+pub(crate) fn applies(snapshot: &Snapshot) -> bool {
+    snapshot.roster.source == VoterSource::Agents
+}
+
+/// Checks that the voters let this host stop its server.
+pub(super) fn check(snapshot: &Snapshot) -> Result<(), MustStay> {
+    snapshot.roster.list.check_going(Going::Temporarily)
+}
+
+pub(super) fn restart_facts(snapshot: &Snapshot) -> RestartFacts {
+    let copies = &snapshot.roster.list.copies;
+    RestartFacts {
+        is_server_needed: check(snapshot).is_err(),
+        is_refused: copies.wanted < MIN_SEATS && copies.holder(snapshot.about.id).is_some(),
+        ..RestartFacts::default()
+    }
+}
