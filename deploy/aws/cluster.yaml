@@ -1,3 +1,4 @@
+# Generated from cluster.yaml.in by deploy/aws/generate. Do not edit.
 # See docs/how-to/autoscaling.md.
 AWSTemplateFormatVersion: "2010-09-09"
 Description: Three etcd voters and a spare in an Auto Scaling group, bootstrapped and repaired by chronik-agent
@@ -197,7 +198,10 @@ Resources:
                 Resource: "*"
               # By name, because a reference to the group would be circular.
               - Effect: Allow
-                Action: [autoscaling:CompleteLifecycleAction, autoscaling:SetInstanceHealth]
+                Action:
+                  - autoscaling:CompleteLifecycleAction
+                  - autoscaling:RecordLifecycleActionHeartbeat
+                  - autoscaling:SetInstanceHealth
                 Resource: !Sub arn:${AWS::Partition}:autoscaling:${AWS::Region}:${AWS::AccountId}:autoScalingGroup:*:autoScalingGroupName/${AWS::StackName}
               - Effect: Allow
                 Action: [secretsmanager:GetSecretValue]
@@ -603,13 +607,14 @@ Resources:
       # The launch hook already waits for etcd.
       DefaultInstanceWarmup: 0
       # Both timeouts exceed the ten minutes for which a voter that is down, but not terminated, blocks other changes.
+      # The agent's heartbeats extend a hook to 100 times its timeout, or 48 hours at most.
       LifecycleHookSpecificationList:
         # The longest timeout that AWS allows, because a new member must first copy the data.
         - LifecycleHookName: chronik-launch
           LifecycleTransition: autoscaling:EC2_INSTANCE_LAUNCHING
           HeartbeatTimeout: 7200
           DefaultResult: ABANDON
-        # The last voter never leaves, so deleting the stack waits for this timeout.
+        # The last voter never leaves, so deleting the stack waits until this hook times out or is deleted.
         - LifecycleHookName: chronik-terminate
           LifecycleTransition: autoscaling:EC2_INSTANCE_TERMINATING
           HeartbeatTimeout: 900

@@ -1,22 +1,55 @@
-"""deploy/aws/cluster.yaml. Its user data runs on test hosts, where stubs record the calls to `aws` and `systemctl`."""
+"""The templates in deploy/aws. Their user data runs on test hosts, where stubs record `aws` and `systemctl`."""
 
 import hashlib
+import json
+import os
 import re
 import shutil
 import subprocess
 import sys
 import tarfile
+import tomllib
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from aws_double import GROUP, HOOK, LAUNCH_HOOK, REGION, TEMPLATE, etcd_group, require_aws, role_actions, serve_aws
-from cluster import documented
+from aws_double import (
+    GROUP,
+    HOOK,
+    LAUNCH_HOOK,
+    REGION,
+    TEMPLATE,
+    Group,
+    etcd_group,
+    require_aws,
+    role_actions,
+    serve_aws,
+)
+from chronik_steps import install_double
+from cluster import Cluster, documented
 from hosts import AGENT, REPO, consistently, eventually, shell
 from test_upgrade import released_agent
 
 BUCKET = "etcd-backups"
 BALANCER = "etcd-LoadB-1.elb.example.com"
-UNITS = {"agent": "/usr/local/lib/systemd/system/chronik-agent.service", "server": "/etc/systemd/system/etcd.service"}
+TEMPLATES = {
+    "etcd": TEMPLATE,
+    "chronik": TEMPLATE.with_name("chronik.yaml"),
+    "own": TEMPLATE.with_name("own-server.yaml"),
+}
+WITHOUT_SPARE = ["chronik", "own"]
+AGENT_UNIT = "/usr/local/lib/systemd/system/chronik-agent.service"
+# What the stub returns for a generated secret.
+PASSWORD = "GeneratedPassword0123456789"
+CLIENT_PORT = "7000"
+# A server that answers each client with its ordinal.
+START = f"""#!/bin/bash
+set -euo pipefail
+mkdir -p /var/lib/server
+chronik-agent peers --data-dir /var/lib/server | jq .ordinal >/run/ordinal
+cp /run/ordinal /var/lib/server/
+exec socat TCP-LISTEN:{CLIENT_PORT},fork,reuseaddr 'EXEC:cat /run/ordinal'
+"""
 STUB = """#!/bin/sh
 echo "${0##*/} $*" >>/var/log/calls
 case $2 in
@@ -29,22 +62,24 @@ esac
 """
 
 
-def template():
+def template(server="etcd"):
     from cfnlint.decode import cfn_yaml
 
-    return cfn_yaml.load(str(TEMPLATE))
+    return cfn_yaml.load(str(TEMPLATES[server]))
 
 
-def resources():
-    return template()["Resources"]
+def resources(server="etcd"):
+    return template(server)["Resources"]
 
 
-def user_data(**parameters):
+def user_data(server="etcd", **parameters):
     values = {"AWS::Region": REGION, "AWS::StackName": GROUP, "GossipSecret": "secret-arn"}
     values |= {"Compaction": "auto", "ReportUnhealthy": "auto", "AutoRecover": "false", "BackupBucket": BUCKET}
     values |= {"Secrets": "", "Tls": "false", "LoadBalancer.DNSName": BALANCER}
+    values |= {"AdminSecret": "admin-arn", "ClientPort": CLIENT_PORT}
     values |= {"RestoreFrom": "", "AutoDefrag": "auto"} | parameters
-    script = resources()["LaunchTemplate"]["Properties"]["LaunchTemplateData"]["UserData"]["Fn::Base64"]["Fn::Sub"]
+    data = resources(server)["LaunchTemplate"]["Properties"]["LaunchTemplateData"]
+    script = data["UserData"]["Fn::Base64"]["Fn::Sub"]
     return re.sub(r"\$\{(.*?)}", lambda match: values[match[1]], script)
 
 
@@ -62,6 +97,7 @@ def tarballs(cluster, agent=AGENT):
             "bin/chronik-agent": cluster.dir / "chronik-agent",
             "lib/systemd/system/chronik-agent.service": REPO / "deploy/systemd/chronik-agent.service",
             "share/doc/chronik-agent/examples/etcd.service": REPO / "deploy/systemd/etcd.service",
+            "share/doc/chronik-agent/examples/chronik.service": REPO / "deploy/systemd/chronik.service",
             "share/doc/chronik-agent/examples/token.conf": REPO / "deploy/systemd/token.conf",
         },
         "Etcd": {name: cluster.dir / name for name in etcd},
@@ -78,6 +114,34 @@ def tarballs(cluster, agent=AGENT):
     return parameters
 
 
+def flat_tarball(cluster: Cluster, name: str, files: dict[str, str], mode: int = 0o700) -> dict[str, str]:
+    """Packs a private directory whose last file has `mode`, and returns the template's parameters for it."""
+    directory = cluster.dir / name
+    directory.mkdir(mode=0o700)
+    for file, text in files.items():
+        (directory / file).parent.mkdir(exist_ok=True)
+        (directory / file).write_text(text)
+        (directory / file).chmod(mode if file == list(files)[-1] else 0o700)
+    path = Path(shutil.make_archive(directory, "gztar", directory))
+    return {f"{name}Url": f"s3://bucket{path}", f"{name}Sha256": hashlib.sha256(path.read_bytes()).hexdigest()}
+
+
+@pytest.fixture
+def new_stack(new_cluster: Callable, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable:
+    """Returns a function that creates a cluster without hosts, and the parameters of the template for that server."""
+
+    def create(server: str) -> tuple[Cluster, dict[str, str]]:
+        install_double(tmp_path, monkeypatch)
+        (tmp_path / "version").write_text("2.20.7")
+        cluster = new_cluster("chronik")
+        if server == "own":
+            return cluster, tarballs(cluster) | flat_tarball(cluster, "Server", {"start": START})
+        program = Path(os.environ["CHRONIK_SERVER"]).read_text()
+        return cluster, tarballs(cluster) | flat_tarball(cluster, "Chronik", {"chronik-server": program})
+
+    return create
+
+
 def prepare(host, script):
     """Gives a host a private /usr and the stubs, and returns the command that runs `script`."""
     host.check("mkdir usr-upper usr-work")
@@ -91,10 +155,15 @@ def prepare(host, script):
 
 def unit_command(host, service):
     """Returns the installed unit's command with its specifiers resolved, and its credentials."""
-    text = host.path(UNITS[service]).read_text()
+    enabled = re.search(r"systemctl enable .* chronik-agent (\S+)", host.check("cat /var/log/calls"))[1]
+    unit = AGENT_UNIT if service == "agent" else f"/etc/systemd/system/{enabled}.service"
+    text = host.path(unit).read_text()
     command = re.search("^ExecStart=(.*)", text, re.MULTILINE)[1].replace("%S", "/var/lib").replace("%H", host.name)
-    for drop_in in host.path(f"/etc/systemd/system/{Path(UNITS[service]).name}.d").iterdir():
+    for drop_in in host.path(f"/etc/systemd/system/{Path(unit).name}.d").iterdir():
         settings = dict(re.findall(r"(?m)^(\w+)=(.*)", drop_in.read_text()))
+        if "EnvironmentFile" in settings:
+            command = f"{host.path(settings['EnvironmentFile']).read_text().strip()} {command}"
+            continue
         if "LoadCredential" in settings:
             name, source = settings["LoadCredential"].split(":")
             host.check(f"install -D -m 400 {source} /run/credentials/{name}")
@@ -102,15 +171,39 @@ def unit_command(host, service):
     return command
 
 
-def test_cfn_lint():
-    command = [Path(sys.executable).with_name("cfn-lint"), "--include-checks", "I", "--template", TEMPLATE]
+def allowed_actions(server: str) -> set[str]:
+    (policy,) = resources(server)["Role"]["Properties"]["Policies"]
+    return {str(action) for it in policy["PolicyDocument"]["Statement"] for action in it.get("Action", [])}
+
+
+def placeholder_user_data(server: str, url: str = "https://a") -> str:
+    names = ("Agent", "Etcd", "Chronik", "Server")
+    return user_data(server, **{f"{it}Url": url for it in names}, **{f"{it}Sha256": "0" * 64 for it in names})
+
+
+def test_templates_match_their_source() -> None:
+    result = subprocess.run([REPO / "deploy/aws/generate", "--check"], capture_output=True, text=True, check=False)
+    assert result.returncode == 0, result.stdout + result.stderr
+
+
+@pytest.mark.parametrize("server", TEMPLATES)
+def test_template_fits_the_limits_of_aws(server: str) -> None:
+    assert TEMPLATES[server].stat().st_size <= 51_200
+    # A key in S3 has up to 1,024 bytes.
+    assert len(placeholder_user_data(server, "s3://bucket/" + "k" * 1024).encode()) <= 16_384
+
+
+@pytest.mark.parametrize("server", TEMPLATES)
+def test_cfn_lint(server):
+    command = [Path(sys.executable).with_name("cfn-lint"), "--include-checks", "I", "--template", TEMPLATES[server]]
     result = subprocess.run(command, capture_output=True, text=True, check=False)
     assert (result.returncode, result.stdout) == (0, ""), result.stderr
 
 
 @pytest.mark.skipif(not shutil.which("shellcheck"), reason="NOT TESTED: shellcheck is not installed")
-def test_user_data_passes_shellcheck():
-    script = user_data(AgentUrl="https://a", AgentSha256="0", EtcdUrl="https://e", EtcdSha256="0")
+@pytest.mark.parametrize("server", TEMPLATES)
+def test_user_data_passes_shellcheck(server):
+    script = placeholder_user_data(server)
     result = subprocess.run(["shellcheck", "-"], input=script, capture_output=True, text=True, check=False)
     assert result.returncode == 0, result.stdout
 
@@ -142,6 +235,128 @@ def test_user_data_installs_a_valid_configuration(new_cluster):
     assert "join-only = true" in host.check("cat /etc/chronik-agent.toml")
 
 
+SETTINGS = {
+    "chronik": {"server": "chronik", "server-secret-file": "env:CHRONIK_ADMIN_API_KEY", "auto-replace": True},
+    "own": {"endpoint": [f"client=:{CLIENT_PORT}"], "endpoint-check": ["client=tcp"]},
+}
+
+
+@pytest.mark.parametrize("server", WITHOUT_SPARE)
+def test_user_data_configures_the_agent_for_its_server(new_stack: Callable, server: str) -> None:
+    cluster, parameters = new_stack(server)
+    host = cluster.add_host()
+    result = host.run(prepare(host, user_data(server, **parameters)))
+    assert result.ok, result.text
+
+    assert tomllib.loads(host.check("cat /etc/chronik-agent.toml")) == SETTINGS[server] | {
+        "retry-join": [f"provider=aws tag_key=chronik tag_value={GROUP}"],
+        "bootstrap-expect": 3,
+        "join-only": True,
+        "require-encryption": True,
+        "metrics": "0.0.0.0:7948",
+        "aws-launch-hook": LAUNCH_HOOK,
+        "aws-lifecycle-hook": HOOK,
+        "drain-time": "15s",
+    }
+    with serve_aws() as aws:
+        plan = aws.connect(host).check(unit_command(host, "agent") + " --check")
+    assert "from /run/credentials/keys" in plan and "/run/credentials/token" in plan
+    assert "TOKEN_FILE=/run/credentials/token" in unit_command(host, "server")
+    unit = "server" if server == "own" else server
+    assert "Restart=always" in host.check(f"cat /etc/systemd/system/{unit}.service")
+
+    assert PASSWORD not in result.text + plan + host.check("cat /var/log/calls")
+    holders = host.check(f"grep -rl {PASSWORD} etc-upper | xargs -r stat -c '%a %n'")
+    assert holders == ("600 etc-upper/chronik-agent/admin-key.env\n" if server == "chronik" else "")
+    if server == "chronik":
+        assert host.check("id -gn chronik") == "chronik\n"
+
+
+def test_executable_voters_changed_becomes_the_handler(new_cluster: Callable) -> None:
+    cluster = new_cluster("etcd")
+    host = cluster.add_host()
+    files = {"start": START, "voters-changed": "#!/bin/sh\necho handled\n"}
+    host.check(prepare(host, user_data("own", **tarballs(cluster), **flat_tarball(cluster, "Server", files))))
+
+    (handler,) = tomllib.loads(host.check("cat /etc/chronik-agent.toml"))["on"]
+    event, command = handler.split("=")
+    assert event == "voters-changed"
+    # The agent's user is not root.
+    assert host.check(f"setpriv --reuid 65534 --regid 65534 --clear-groups {command}") == "handled\n"
+    with serve_aws() as aws:
+        aws.connect(host).check(unit_command(host, "agent") + " --check")
+
+
+@pytest.mark.parametrize(
+    ("server", "names", "mode", "message"),
+    [
+        ("own", ["release/start"], 0o755, "no executable file named start"),
+        ("own", ["start"], 0o644, "no executable file named start"),
+        ("own", ["start", "voters-changed"], 0o644, "voters-changed in the server's tarball is not an executable"),
+        ("chronik", ["etcd"], 0o755, "chronik-server"),
+    ],
+)
+def test_unusable_tarball_abandons_the_launch(
+    new_cluster: Callable, server: str, names: list[str], mode: int, message: str
+) -> None:
+    cluster = new_cluster("etcd")
+    host = cluster.add_host()
+    tarball = flat_tarball(cluster, "Server" if server == "own" else "Chronik", dict.fromkeys(names, START), mode)
+    result = host.run(prepare(host, user_data(server, **tarballs(cluster), **tarball)))
+    assert not result.ok and message in result.text
+
+    calls = host.check("cat /var/log/calls")
+    assert "systemctl" not in calls
+    for call, text in zip(calls.splitlines()[-5:], [*ABANDONED, HOOK], strict=True):
+        assert text in call
+
+
+@pytest.mark.parametrize("server", WITHOUT_SPARE)
+def test_failed_installation_keeps_a_used_volume(new_stack: Callable, server: str) -> None:
+    cluster, parameters = new_stack(server)
+    host = cluster.add_host()
+    host.check("mkdir /var/lib/chronik-agent")
+    result = host.run(prepare(host, user_data(server, **parameters | {"AgentSha256": "0" * 64})))
+    assert not result.ok and "FAILED" in result.text
+    assert not host.check("cat /var/log/calls")
+
+
+@pytest.mark.parametrize("server", TEMPLATES)
+def test_update_waits_for_the_hooks(server: str) -> None:
+    group = resources(server)["Group"]
+    one_at_a_time = {"Strategy": "Rolling", "Preferences": {"MinHealthyPercentage": 100, "MaxHealthyPercentage": 110}}
+    assert group["UpdatePolicy"] == {"AutoScalingInstanceRefresh": one_at_a_time}
+
+    hooks = {it["LifecycleHookName"]: it for it in group["Properties"]["LifecycleHookSpecificationList"]}
+    assert hooks[LAUNCH_HOOK]["LifecycleTransition"] == "autoscaling:EC2_INSTANCE_LAUNCHING"
+    assert hooks[HOOK]["LifecycleTransition"] == "autoscaling:EC2_INSTANCE_TERMINATING"
+    assert hooks[LAUNCH_HOOK]["DefaultResult"] == "ABANDON"
+    # Heartbeats extend a hook to 100 times its timeout.
+    assert all(100 * it["HeartbeatTimeout"] >= 24 * 3600 for it in hooks.values())
+    needed = {"autoscaling:CompleteLifecycleAction", "autoscaling:RecordLifecycleActionHeartbeat"}
+    assert needed <= allowed_actions(server)
+
+
+@pytest.mark.parametrize("server", WITHOUT_SPARE)
+def test_group_terminates_a_failed_instance_and_keeps_its_volume(server: str) -> None:
+    """Its successor's launch hook passes only after that termination."""
+    group = resources(server)["Group"]["Properties"]
+    assert not {"InstanceMaintenancePolicy", "InstanceLifecyclePolicy", "HealthCheckType"} & group.keys()
+    assert group["MinSize"] == "3" and "DesiredCapacity" not in group
+    (device,) = resources(server)["LaunchTemplate"]["Properties"]["LaunchTemplateData"]["BlockDeviceMappings"]
+    assert device["Ebs"]["DeleteOnTermination"] is False
+
+
+@pytest.mark.parametrize(("server", "port"), [("etcd", 2379), ("chronik", 9092), ("own", {"Ref": "ClientPort"})])
+def test_clients_reach_the_client_port(server: str, port: object) -> None:
+    properties = {name: it["Properties"] for name, it in resources(server).items()}
+    assert properties["LoadBalancer"]["Scheme"] == "internal"
+    assert properties["Listener"]["Port"] == properties["TargetGroup"]["Port"] == port
+    for name, ports in (("LoadBalancerSecurityGroup", [port]), ("ServerSecurityGroup", [port, 7948] * 2)):
+        rules = properties[name]["SecurityGroupIngress"]
+        assert [it["FromPort"] for it in rules] == [it["ToPort"] for it in rules] == ports
+
+
 def test_volumes_outlive_their_instances_by_default():
     (device,) = resources()["LaunchTemplate"]["Properties"]["LaunchTemplateData"]["BlockDeviceMappings"]
     assert device["Ebs"]["DeleteOnTermination"] == {"Fn::If": ["RecoversAutomatically", True, False]}
@@ -158,9 +373,10 @@ def test_group_deletes_no_volume_without_the_consent_of_its_agent():
     assert "HealthCheckType" not in group and "TerminateInstance" not in str(resources()["Role"])
 
 
-def test_seeds_depend_only_on_the_stacks_name():
+@pytest.mark.parametrize("server", TEMPLATES)
+def test_seeds_depend_only_on_the_stacks_name(server):
     """The backup store recognises a deployment by them."""
-    (seeds,) = re.findall("retry-join = .*", TEMPLATE.read_text())
+    (seeds,) = re.findall("retry-join = .*", TEMPLATES[server].read_text())
     assert re.findall(r"\$[{(]?([\w:]+)", seeds) == ["AWS::StackName"]
 
 
@@ -225,7 +441,7 @@ def boot(group, script, stack_status, count, stack=GROUP):
         eventually(lambda host=host: "systemctl enable" in host.check("cat /var/log/calls"))
     assert not any(re.search("CONTINUE|SUCCESS", host.check("cat /var/log/calls")) for host in hosts)
     for host in hosts:
-        host.commands |= {service: unit_command(host, service) for service in UNITS}
+        host.commands |= {service: unit_command(host, service) for service in ("agent", "server")}
         group.start(host)
     return hosts
 
@@ -276,6 +492,37 @@ def test_stack_bootstraps_once_and_recovers_from_a_volume(new_cluster):
         for host in successors:
             group.wait_in_service(host)
         eventually(lambda: group.cluster.kind.read(successors[2]) == {7})
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("server", WITHOUT_SPARE)
+def test_stack_forms_and_replaces_a_terminated_instance(new_stack: Callable, server: str) -> None:
+    cluster, parameters = new_stack(server)
+    script = user_data(server, **parameters)
+    check = resources(server)["TargetGroup"]["Properties"]
+    probe = f"curl -sf -m 20 'http://{{}}:{check['HealthCheckPort']}{check['HealthCheckPath']}'"
+    with serve_aws() as aws:
+        group = Group(aws, cluster)
+        old, survivor, _ = hosts = boot(group, script, "CREATE_IN_PROGRESS", 3)
+        for host in hosts:
+            group.wait_in_service(host)
+            eventually(lambda host=host: "--status SUCCESS" in host.check("cat /var/log/calls"))
+            eventually(lambda host=host: survivor.check(probe.format(host.ip)))
+            assert "join-only = true" in host.check("cat /etc/chronik-agent.toml")
+
+        group.terminate(old)
+        (new,) = boot(group, script, "CREATE_COMPLETE", 1)
+        group.wait_in_service(new)
+        eventually(lambda: survivor.check(probe.format(new.ip)))
+
+        if server == "own":
+            eventually(lambda: survivor.check(f"socat -u TCP:{new.ip}:{CLIENT_PORT} -") == "4\n")
+            eventually(lambda: json.dumps(survivor.api("/v1/members?status=alive")).count('"client": "passing"') == 3)
+        else:
+            status = "curl -fsS -m 10 -H 'X-API-Key: {}' localhost:6092/admin/status"
+            eventually(lambda: new.check(status.format(PASSWORD)))
+            assert not new.run(status.format("wrong")).ok
+    assert aws.actions() <= allowed_actions(server)
 
 
 @pytest.mark.nightly
