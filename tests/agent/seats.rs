@@ -110,6 +110,128 @@ fn joining_server_is_no_copy_until_it_reports_later() {
 }
 
 #[test]
+fn host_goes_only_while_most_copies_stay() {
+    let founders = start_founders();
+    let [first, second, third] = &founders;
+    let dirs = create_cluster([first, second, third], " --report-later");
+    let spare = start_spare(first);
+    take_seat(second, &dirs[1]);
+    wait_for_status(first, "DEGRADED", "2 of 3 complete");
+
+    for command in [
+        "leave --for-good",
+        "drain",
+        "maintenance run --wait 2s -- true",
+        "health --for replicated",
+    ] {
+        let refused = run_cli_on(first, command);
+        assert_ne!(refused.code, 0, "{command}");
+        assert!(
+            refused.stderr.contains("has not reported data"),
+            "{refused:?}"
+        );
+    }
+    assert_eq!(spare.get("/v1/health?for=caught-up").status(), 503);
+    assert_eq!(third.get("/v1/health?for=vote").status(), 503);
+    assert_eq!(first.get("/v1/health?for=vote").status(), 200);
+
+    take_seat(third, &dirs[2]);
+    wait_for_health(&spare, "caught-up", 200);
+    assert_succeeds(first, "leave --for-good");
+}
+
+#[test]
+fn drained_server_keeps_the_turn_until_the_drain_is_cancelled() {
+    let founders = start_founders();
+    let [first, second, third] = &founders;
+    let _dirs = create_cluster([first, second, third], "");
+    wait_for_health(first, "caught-up", 200);
+
+    assert_succeeds(first, "drain");
+    for command in ["drain", "leave --for-good", "maintenance acquire --wait 1s"] {
+        assert_ne!(run_cli_on(second, command).code, 0, "{command}");
+    }
+    wait_for_health(third, "caught-up", 503);
+
+    assert_succeeds(first, "drain --cancel");
+    assert_succeeds(second, "maintenance acquire --wait 30s");
+}
+
+#[test]
+fn vote_fails_without_a_quorum() {
+    let [first, mut second, mut third] = start_founders();
+    wait_for_health(&first, "vote", 200);
+
+    second.kill();
+    third.kill();
+
+    wait_for_health(&first, "vote", 503);
+}
+
+/// The handler fails at first. The oldest member runs it.
+#[test]
+fn move_of_a_seat_runs_the_handler_on_one_host_until_it_succeeds() {
+    let dir = TestDir::new();
+    let path = dir.0.display();
+    let handler = format!(
+        "--on=voters-changed=mkdir {path}/failed-once && exit 1; \
+         echo \"$CHRONIK_SELF_NAME $CHRONIK_PEERS $(cat)\" >>{path}/runs"
+    );
+    let [first, second, _third] = &start_founders_with(&[&handler]);
+    let _spare = start_spare(first);
+
+    assert_succeeds(second, "leave --for-good");
+
+    let runs = poll_until(TIMEOUT, || {
+        std::fs::read_to_string(dir.0.join("runs")).map_err(|error| error.to_string())
+    });
+    let answer = look_at_peers(first);
+    let peers = answer["peers"].as_array().unwrap();
+    let hosts = Vec::from_iter(peers.iter().map(|peer| peer["host"].as_str().unwrap()));
+    let [name, addresses, event] = runs.splitn(3, ' ').collect::<Vec<_>>()[..] else {
+        panic!("{runs}");
+    };
+    assert_eq!(name, peers[0]["name"]);
+    assert_eq!(addresses, hosts.join(","));
+    assert_eq!(
+        serde_json::from_str::<Value>(event).unwrap()["peers"][1]["ordinal"],
+        4
+    );
+}
+
+/// The server exits by itself once it has been started with the successor's ordinal.
+#[test]
+fn exec_restarts_its_server_in_a_turn_when_the_seats_change_its_command() {
+    let founders = start_founders();
+    let [first, second, third] = &founders;
+    let dirs = create_cluster([first, second, third], "");
+    let spare = start_spare(first);
+    let dir = dirs[0].0.display().to_string();
+    let script = format!(
+        "echo {{{{ peers[1].ordinal }}}} | tee {dir}/data; [ {{{{ peers[1].ordinal }}}} = 4 ] || exec sleep 100"
+    );
+    let http = first.http_flag();
+    let server =
+        thread::spawn(move || run(["exec", &http, "--attest", &dir, "--", "sh", "-c", &script]));
+    poll_until(TIMEOUT, || {
+        let text = std::fs::read_to_string(dirs[0].0.join("data")).unwrap();
+        (text == "2\n").then_some(()).ok_or(text)
+    });
+
+    assert_succeeds(second, "leave --for-good");
+    poll_until(TIMEOUT, || {
+        let turn = first.get("/v1/maintenance/turn");
+        turn.body
+            .contains("has not reported data")
+            .then_some(())
+            .ok_or(turn.body)
+    });
+    take_seat(&spare, &TestDir::new());
+
+    assert_eq!(server.join().unwrap().stdout, "2\n4\n");
+}
+
+#[test]
 fn last_copy_is_replaced_only_with_consent() {
     let [mut first, second, third] = start_founders();
     let _dirs = create_cluster([&first, &second, &third], " --report-later");
@@ -443,8 +565,12 @@ fn report_with_an_empty_server_id_is_refused() {
 
 /// Returns three agents in the order of their seats.
 fn start_founders() -> [AgentProcess; 3] {
+    start_founders_with(&[])
+}
+
+fn start_founders_with(more: &[&str]) -> [AgentProcess; 3] {
     let (binds, seeds) = addrs(3);
-    let flags = ["--bootstrap-expect", "3", "--retry-join", &seeds];
+    let flags = [&["--bootstrap-expect", "3", "--retry-join", &seeds], more].concat();
     let mut founders = [0, 1, 2].map(|at| start(&format!("host-{at}"), &binds[at], &flags));
 
     for founder in &founders {
@@ -503,6 +629,16 @@ fn wait_for_status(agent: &AgentProcess, one: &str, other: &str) {
         let status = Vec::from_iter(status.split_whitespace()).join(" ");
         let has_both = status.contains(one) && status.contains(other);
         has_both.then_some(()).ok_or(status)
+    });
+}
+
+#[track_caller]
+fn wait_for_health(agent: &AgentProcess, condition: &str, status: u16) {
+    poll_until(TIMEOUT, || {
+        let response = agent.get(&format!("/v1/health?for={condition}"));
+        (response.status() == status)
+            .then_some(())
+            .ok_or(response.body)
     });
 }
 

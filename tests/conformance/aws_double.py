@@ -168,6 +168,8 @@ class Aws:
         """Answers from `members`. A page has only two instances, which the API allows."""
         if operation == "CompleteLifecycleAction":
             return self.complete_lifecycle_action(parameters)
+        if operation == "RecordLifecycleActionHeartbeat":
+            return self.record_heartbeat(parameters)
         named = [value for key, value in parameters.items() if key.startswith("InstanceId")]
         case = str.upper if operation == "DescribeAutoScalingInstances" else str
         members = [
@@ -194,6 +196,16 @@ class Aws:
         else:
             self.violations.append(f"{operation} {parameters}")
         return xml(f"{operation}Response", f"<{operation}Result>{result}</{operation}Result>", 200)
+
+    def record_heartbeat(self, parameters):
+        member = self.members.get(parameters.get("InstanceId"))
+        state = {LAUNCH_HOOK: "Pending:Wait", HOOK: ":Wait"}.get(parameters.get("LifecycleHookName"))
+        if not state or parameters.get("AutoScalingGroupName") != GROUP:
+            self.violations.append(f"RecordLifecycleActionHeartbeat {parameters}")
+            return error("The request is not valid")
+        if not member or not member.state.endswith(state):
+            return error(f"No active Lifecycle Action found with instance ID {parameters.get('InstanceId')}")
+        return xml("RecordLifecycleActionHeartbeatResponse", "<RecordLifecycleActionHeartbeatResult/>", 200)
 
     def complete_lifecycle_action(self, parameters):
         model = self.autoscaling.meta.service_model

@@ -83,7 +83,7 @@ impl Ec2Lifecycle {
             .map_err(|error| error.message)
     }
 
-    /// Sends a heartbeat for `hook` if the group has this instance in `state`, such as `Terminating:Wait`. A hook then
+    /// Sends a heartbeat for `hook` if this instance's state in its group ends with `state`, such as `Pending:Wait`. A hook then
     /// holds for up to 100 times its heartbeat timeout, and at most for 48 hours.
     ///
     /// # Errors

@@ -281,8 +281,8 @@ pub const FLAGS: &[Flag] = &[
     Flag {
         name: "aws-lifecycle-hook",
         arity: FlagArity::One("NAME"),
-        help: "On EC2, remove the server from its cluster before a spot interruption or an Auto Scaling termination, \
-               then complete this lifecycle hook and stop",
+        help: "On EC2, hold an Auto Scaling termination or a spot interruption until the cluster can do without this \
+               host, then complete this lifecycle hook and stop",
         default: None,
         set: |flags, given| {
             given.store_optional(

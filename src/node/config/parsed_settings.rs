@@ -198,7 +198,7 @@ pub struct MemberSettings {
 /// What the agent does for its Auto Scaling group.
 #[derive(Debug, Clone, Default)]
 pub struct AwsHooks {
-    /// `--aws-lifecycle-hook`: the hook to complete once the server has left its cluster.
+    /// `--aws-lifecycle-hook`: the hook to complete once the cluster can do without this host.
     pub termination: Option<String>,
     /// `--aws-launch-hook`: the hook to complete once the server has caught up.
     pub launch: Option<String>,

@@ -20,6 +20,8 @@ use crate::handle::{Handle, live_config::LiveConfig};
 
 /// Interval between reads of the instance metadata, as AWS recommends for spot instances.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// The end of each state in which the termination hook holds an instance, also on its way back into a warm pool.
+const WAITING_STATE: &str = ":Wait";
 /// The time from a spot notice to the termination. It bounds the effect of a wrong wall clock.
 const SPOT_NOTICE_PERIOD: Duration = Duration::from_secs(120);
 
@@ -52,7 +54,7 @@ async fn watch_termination(handle: Handle, configuration: LiveConfig) {
         // does not end the wait.
         tokio::select! {
             () = Box::pin(handover::wait(&handle, &configuration)) => {}
-            never = Box::pin(heartbeat::send(&handle, &hook, "Terminating:Wait", || handover::can_succeed(&handle))) => match never {},
+            never = Box::pin(heartbeat::send(&handle, &hook, WAITING_STATE, || handover::can_succeed(&handle))) => match never {},
             never = watch_deadline(&handle, &instance) => match never {},
         }
 

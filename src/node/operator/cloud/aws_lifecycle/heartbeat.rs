@@ -10,7 +10,7 @@ use crate::handle::Handle;
 /// Shorter than the least heartbeat timeout that Auto Scaling allows, which is 30 s.
 const INTERVAL: Duration = Duration::from_secs(10);
 
-/// Extends `hook` for as long as the group has this instance in `state`, and `is_useful` says that waiting can help.
+/// Extends `hook` while the state of this instance ends with `state`, and `is_useful` says that waiting can help.
 pub(super) async fn send(
     handle: &Handle,
     hook: &str,
