@@ -45,6 +45,8 @@ pub struct Facts {
     pub founders: Option<Result<(), Obstacle>>,
     pub package_data: Option<Result<(), Obstacle>>,
     pub peers: Option<Result<(), Obstacle>>,
+    /// True if [`Check::Peers`] has found that the server cannot rejoin on its data. It then fills in `old_data` instead.
+    pub is_stranded: bool,
     /// True if there is a resume record, and the agent has failed a request or cannot tell whether the server may start.
     pub is_agent_unusable: bool,
     pub record: Option<without_agent::Findings>,
@@ -142,7 +144,7 @@ pub fn decide(facts: &Facts) -> Instruction {
     }
 
     let is_old = *data == Data::Present && facts.permission == Some(Permission::DataIsOld);
-    if is_unreadable || is_old {
+    if is_unreadable || is_old || facts.is_stranded {
         return decide_on_unusable_data(facts, data);
     }
 
@@ -171,7 +173,7 @@ fn decide_without_agent(facts: &Facts) -> Instruction {
     }
 }
 
-/// Decides whether unreadable or old data is moved aside. If it must stay, damage is the obstacle that is reported.
+/// Decides whether unreadable, old or stranded data is moved aside. If it must stay, damage is the obstacle that is reported.
 fn decide_on_unusable_data(facts: &Facts, data: &Data) -> Instruction {
     let reason_to_keep = match &facts.old_data {
         None => return Instruction::Check(Check::OldData),

@@ -117,11 +117,11 @@ pub struct PeerSchemes {
 
 /// Checks a start against the server's version, its data and the other voters. One instance serves one wait of `exec`.
 pub trait StartGuard: Debug + Send + Sync {
-    /// Returns what must be done just before the start, or why the server must wait. It writes nothing.
+    /// Returns what must be done just before the start, or why the server must not start. It writes nothing.
     fn check<'a>(
         &'a self,
         start: &'a ServerStart<'a>,
-    ) -> BoxFuture<'a, Result<Option<Box<dyn StartStep>>, Obstacle>>;
+    ) -> BoxFuture<'a, Result<Option<Box<dyn StartStep>>, StartVeto>>;
 
     /// Waits until the server, which has started, must stop again. Returns the reason.
     fn objection(&self) -> BoxFuture<'_, String>;
@@ -132,6 +132,20 @@ pub trait StartGuard: Debug + Send + Sync {
         command: &std::process::Command,
         outputs: &[PathBuf],
     ) -> bool;
+}
+
+/// Why a server must not start although the bootstrap decision allows it.
+#[derive(Debug, Clone)]
+pub enum StartVeto {
+    Wait(Obstacle),
+    /// The server cannot rejoin on its data, and this evidence shows that the cluster can do without that.
+    Stranded(String),
+}
+
+impl From<Obstacle> for StartVeto {
+    fn from(obstacle: Obstacle) -> Self {
+        Self::Wait(obstacle)
+    }
 }
 
 /// A start that the bootstrap decision allows.

@@ -14,6 +14,7 @@ mod join_wait;
 mod kafka_offsets;
 mod member_changes;
 mod merge_user_config;
+mod moved_server;
 mod partitions;
 mod raft_config_comparison;
 mod replacement_settings;

@@ -182,7 +182,7 @@ fn move_of_a_seat_runs_the_handler_on_one_host_until_it_succeeds() {
 
     assert_succeeds(second, "leave --for-good");
 
-    let runs = poll_until(TIMEOUT, || {
+    let (runs, _) = poll_until(TIMEOUT, || {
         std::fs::read_to_string(dir.0.join("runs")).map_err(|error| error.to_string())
     });
     let answer = look_at_peers(first);

@@ -53,6 +53,26 @@ def test_data_volume_keeps_its_node_id_on_a_new_host(new_double, has_same_addres
     assert not new.old_data() and double.lines("changes") == []
 
 
+@pytest.mark.parametrize("has_agent_state", [True, False])
+def test_server_at_a_new_address_is_replaced_and_its_data_is_kept(new_double, has_agent_state):
+    double = new_double("--auto-replace")
+    host, *_ = double.bootstrap()
+
+    if has_agent_state:
+        moved = host
+        host.stop()
+        host.change_address(host.ip.rsplit(".", 1)[0] + ".99")
+    else:
+        moved = double.cluster.add_host()
+        host.move_data_to(moved)
+        moved.start()
+        wait_for_status(moved, "`chronik-agent clone resume`")
+        moved.check("chronik-agent clone resume --yes")
+
+    eventually(moved.old_data)
+    expect_replacement(double, moved)
+
+
 def test_running_server_keeps_its_node_id_under_a_new_agent(new_double):
     double = new_double("--replace-failed 5s")
     *_, host = double.bootstrap()
@@ -194,6 +214,7 @@ def test_status_says_in_advance_what_would_prevent_a_replacement(new_double):
     double = new_double(flags="")
     hosts = double.bootstrap()
     first = hosts[0]
+    wait_for_status(first, HEALTHY, "the agents run without --auto-replace")
 
     for host in hosts:
         host.stop("agent")

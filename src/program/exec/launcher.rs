@@ -12,7 +12,7 @@ use chronik_rules::launch::{
     without_agent::{Assessment, Findings},
 };
 use chronik_servers::{
-    capabilities::StartStep,
+    capabilities::{StartStep, StartVeto},
     launch::{
         data_dir::{DataDirInspection, EJECTED_FILE, RESUME_FILE, SUCCESSORS_FILE},
         error::ExecError,
@@ -312,11 +312,19 @@ impl Launcher<'_, '_, '_> {
         };
 
         let found = recorded.server.data.inspect()?;
-        let step =
-            match preconditions::peers(None, &recorded.server, &found, &recorded.decision).await {
-                Ok(step) => step,
-                Err(obstacle) => return self.pause(obstacle, REPORT_INTERVAL, Next::Round).await,
-            };
+        let checked =
+            preconditions::peers(None, &recorded.server, &found, &recorded.decision).await;
+        let step = match checked {
+            Ok(step) => step,
+            Err(veto) => {
+                let obstacle = match veto {
+                    StartVeto::Wait(obstacle) => obstacle,
+                    // Only an agent can have the server replaced.
+                    StartVeto::Stranded(evidence) => ObstacleKind::Delayed.because(evidence),
+                };
+                return self.pause(obstacle, REPORT_INTERVAL, Next::Round).await;
+            }
+        };
 
         let why = &round.agent_problem;
         self.waiting.note(&format!(
@@ -566,7 +574,11 @@ impl Launcher<'_, '_, '_> {
                         round.start_step = step;
                         facts.peers = Some(Ok(()));
                     }
-                    Err(obstacle) => facts.peers = Some(Err(obstacle)),
+                    Err(StartVeto::Wait(obstacle)) => facts.peers = Some(Err(obstacle)),
+                    Err(StartVeto::Stranded(evidence)) => {
+                        facts.is_stranded = true;
+                        facts.old_data = Some(preconditions::stranded_data(client, evidence).await);
+                    }
                 }
             }
             _ => unreachable!("the table asks for {check:?} only after the checks that it needs"),

@@ -6,6 +6,7 @@ use chronik_core::{membership::MemberStatus, node::Endpoints};
 use chronik_node::api::{
     self,
     bootstrap::{DecisionName, OverrideRequest, OverrideResponse},
+    maintenance::MaintenanceStatus,
 };
 use chronik_rules::launch::{
     Obstacle,
@@ -13,7 +14,7 @@ use chronik_rules::launch::{
 };
 use chronik_servers::{
     ServerDataDirs,
-    capabilities::{ServerStart, StartStep},
+    capabilities::{ServerStart, StartStep, StartVeto},
     launch::{
         data_dir::{self, DataDir, DataDirInspection, SUCCESSORS_FILE},
         error::ExecError,
@@ -191,7 +192,7 @@ pub(super) async fn peers(
     server: &LocalServer,
     found: &DataDirInspection,
     decision: &Decision,
-) -> Result<Option<Box<dyn StartStep>>, Obstacle> {
+) -> Result<Option<Box<dyn StartStep>>, StartVeto> {
     let response = &decision.response;
     let is_joining = !found.has_state && response.decision == DecisionName::Join;
     // A founder that keeps its data only in memory has none after a restart, so it is told to bootstrap again. If the
@@ -207,7 +208,7 @@ pub(super) async fn peers(
             .unmet_precondition(&decision.predecessors())
             .await
     {
-        return Err(Delayed.because(why));
+        return Err(Delayed.because(why).into());
     }
     if may_have_run {
         check_restart(client, server, decision).await?;
@@ -230,6 +231,21 @@ pub(super) async fn peers(
         has_auto_replace: server.info.config.auto_replace,
     };
     guard.check(&start).await
+}
+
+/// Returns `evidence` if the data of a stranded server may be moved aside now.
+pub(super) async fn stranded_data(client: &Client, evidence: String) -> Result<String, Obstacle> {
+    let maintenance = client
+        .get_json::<MaintenanceStatus>("/v1/maintenance")
+        .await
+        .map_err(|error| Delayed.because(error.to_string()))?;
+
+    if maintenance.until.is_some() {
+        return Err(Delayed.because(format!(
+            "{evidence}, but it is not replaced while maintenance mode is on"
+        )));
+    }
+    Ok(evidence)
 }
 
 /// Runs the step that [`peers`] has returned. Its result must run beside the server.

@@ -28,6 +28,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(600);
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[expect(missing_docs, reason = "each variant's sentence describes it")]
 pub enum Unmet {
+    NotRequested,
     Version,
     Voters(usize),
     Replicas(String),
@@ -114,8 +115,20 @@ pub(super) fn countdown(policy: &PolicyEvaluator<'_>, name: &str) -> Option<Hold
     })
 }
 
+/// Returns why no host of this cluster would be replaced. Without the flag, that is reported only where it would help.
+pub(super) fn obstacle_in_advance(policy: &PolicyEvaluator<'_>) -> Option<Unmet> {
+    if is_requested(policy) {
+        return check_cluster(policy).err();
+    }
+
+    let placement = &policy.facts.placement;
+    let would_apply =
+        placement.is_pinned && has_known_procedure(placement) && policy.tally.voters == SIZE;
+    would_apply.then_some(Unmet::NotRequested)
+}
+
 /// Checks the conditions that can be met before a host fails.
-pub(super) fn check_cluster(policy: &PolicyEvaluator<'_>) -> Result<(), Unmet> {
+fn check_cluster(policy: &PolicyEvaluator<'_>) -> Result<(), Unmet> {
     let placement = &policy.facts.placement;
     if !has_known_procedure(placement) {
         return Err(Unmet::Version);
@@ -254,7 +267,11 @@ impl Unmet {
                  start a new host at its address, or {by_hand}"
             ),
             // A survivor cannot be restarted while a voter is down.
-            Self::Version | Self::Voters(_) | Self::Replicas(_) | Self::Settings(_) => {
+            Self::NotRequested
+            | Self::Version
+            | Self::Voters(_)
+            | Self::Replicas(_)
+            | Self::Settings(_) => {
                 format!("start {name} with its data; if that is permanently gone, {by_hand}")
             }
             Self::OutOfSync { .. } | Self::StillInSync | Self::Unlisted => format!(
@@ -279,6 +296,7 @@ impl Unmet {
     /// Describes the condition. `voter` names the voter to replace.
     pub fn problem(&self, voter: &str) -> String {
         match self {
+            Self::NotRequested => "the agents run without --auto-replace".to_owned(),
             Self::Version => {
                 "--auto-replace does not apply to this version of the server".to_owned()
             }
@@ -306,6 +324,11 @@ impl Unmet {
     /// Returns what meets the condition.
     pub fn fix(&self) -> String {
         match self {
+            Self::NotRequested => {
+                "that flag can be added only while all servers run; see \"Replace a host \
+                 automatically\" in chronik.md"
+                    .to_owned()
+            }
             Self::Consent(host) => format!("set --auto-replace on {host} too"),
             Self::Settings(host) => format!(
                 "run `chronik-agent maintenance restart` on {host}; if this note stays, see \

@@ -219,10 +219,10 @@ impl Decider {
         now: Instant,
     ) -> Option<Unmet> {
         let policy = self.policy(observation, now);
-        if !auto_replace::is_requested(&policy) || policy.first_down(None).is_some() {
+        if policy.first_down(None).is_some() {
             return None;
         }
-        auto_replace::check_cluster(&policy).err()
+        auto_replace::obstacle_in_advance(&policy)
     }
 
     /// Returns why the data keeps a member in the cluster.

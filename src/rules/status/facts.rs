@@ -117,6 +117,8 @@ pub struct LocalServer {
     pub recovers_on_start: bool,
     /// True if `exec` reads its data, instead of counting its starts.
     pub has_readable_data: bool,
+    /// True if a replacement needs consent or `--auto-replace`, whatever `--replace-failed` says.
+    pub has_pinned_data: bool,
     /// The names under which agents announce its peer address.
     pub peer_endpoints: &'static [&'static str],
     pub probe: Probe,

@@ -401,7 +401,8 @@ fn repair_off_note(situation: &Situation<'_>) -> Option<Problem> {
     }
 
     let has_failed_voter = situation.available < situation.voters.len();
-    if has_failed_voter && !facts.settings.repairs {
+    let has_pinned_data = facts.server.as_ref().is_some_and(|it| it.has_pinned_data);
+    if has_failed_voter && !facts.settings.repairs && !has_pinned_data {
         return Some(note("--replace-failed is never"));
     }
     None

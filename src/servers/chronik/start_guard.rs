@@ -23,13 +23,14 @@ use super::{
     first_copy::{self, FirstCopy},
     first_start::FirstStart,
     join_wait::JoinWait,
+    moved_server::{self, Outcome},
     replacement_settings,
     topic_store::{self, TopicStore},
     upgrade_check::{self, DATA_VERSION, DataOrigin},
-    versions::Version,
+    versions::{ClusterRules, Version},
 };
 use crate::{
-    capabilities::{ServerStart, StartGuard, StartStep},
+    capabilities::{ServerStart, StartGuard, StartStep, StartVeto},
     default_endpoints::chronik::RAFT,
     driver::PROBE_TIMEOUT,
     launch::{
@@ -53,8 +54,8 @@ pub(super) struct ChronikStartGuard {
     /// The server has not run since this time.
     created: Instant,
     join_wait: watch::Sender<Option<JoinWait>>,
-    /// The last obstacle, and the time at which it is checked again.
-    obstacle: watch::Sender<Option<(Obstacle, Instant)>>,
+    /// The last veto, and the time at which it is checked again.
+    veto: watch::Sender<Option<(StartVeto, Instant)>>,
     /// Why the running server must stop.
     objection: watch::Sender<Option<String>>,
 }
@@ -84,12 +85,12 @@ impl ChronikStartGuard {
             api,
             created: now(),
             join_wait: watch::Sender::default(),
-            obstacle: watch::Sender::default(),
+            veto: watch::Sender::default(),
             objection: watch::Sender::default(),
         }
     }
 
-    /// Decides whether the server may start, without using the cached obstacle.
+    /// Decides whether the server may start, without using the cached veto.
     ///
     /// Returns `Ok(None)` if it can start as it is, and otherwise a step that stores its topics or watches its first copy.
     /// An obstacle means that its version does not fit the data or the other servers, that it would delete messages, or
@@ -97,7 +98,7 @@ impl ChronikStartGuard {
     async fn check_now(
         &self,
         start: &ServerStart<'_>,
-    ) -> Result<Option<Box<dyn StartStep>>, Obstacle> {
+    ) -> Result<Option<Box<dyn StartStep>>, StartVeto> {
         let dir = data_dir(start.dir, start.outputs, start.set);
         let installed = installed_version(start.command, start.env).await;
         let origin = data_origin(&dir, start.set)?;
@@ -106,7 +107,11 @@ impl ChronikStartGuard {
         // voters' lists of partitions. Every other server asks for those lists, except at the first start of a new
         // cluster (`is_first`), which has no topics.
         // One whose first copy is unconfirmed needs them to see whether the others have a leader.
+        let new_address = own_address(start).filter(|address| {
+            origin == DataOrigin::Replicated && moved_server::has_moved(start.outputs, address)
+        });
         let needs_lists = start.is_joining
+            || new_address.is_some()
             || origin != DataOrigin::Replicated
             || start.dir.join(FIRST_COPY_FILE).exists();
         let others = self.other_voters(start);
@@ -123,7 +128,7 @@ impl ChronikStartGuard {
         if let Some(installed) = installed
             && let Some(reason) = upgrade_check::refusal(installed, origin, &versions)
         {
-            return Err(Refused.because(reason));
+            return Err(Refused.because(reason).into());
         }
 
         // A wrapper can hide the installed version. Another voter's version then stands in for it. If no version is
@@ -135,19 +140,23 @@ impl ChronikStartGuard {
         if start.is_joining || forgets_topics {
             require_list(&peers, start.is_joining).map_err(|why| Delayed.because(why))?;
         }
-        // No topics need storing. Only a joining server may still have to wait, until it leads no partition.
+        // No topics need storing. A joining or moved server may still have to wait, until it leads no partition.
         if !forgets_topics {
+            if let Some(address) = new_address {
+                check_moved_server(start, address, &peers)?;
+            }
             self.await_failover(start, &peers)?;
-            return self.guard_first_copy(start, &peers);
+            return Ok(self.guard_first_copy(start, &peers)?);
         }
 
         // Storing the topics rearranges the server's metadata log, which must not happen while the server runs.
         if self.api.health(PROBE_TIMEOUT).await.is_ok() {
-            return Err(Delayed.because(format!(
+            let obstacle = Delayed.because(format!(
                 "Chronik already runs at {}: stop that process; a wrapper script must start it \
                  with the shell's `exec`",
                 self.api.client.url()
-            )));
+            ));
+            return Err(obstacle.into());
         }
 
         // `open` writes nothing. It refuses the start if the server would delete the messages of an unknown topic.
@@ -220,10 +229,9 @@ impl ChronikStartGuard {
     }
 
     fn first_start(&self, start: &ServerStart<'_>) -> FirstStart {
-        let endpoint = start.voters.get(&start.me).and_then(|own| RAFT.of(own));
         FirstStart {
             me: start.me,
-            raft_addr: endpoint.map(|(_, address)| address.to_owned()),
+            raft_addr: own_address(start).map(str::to_owned),
             local: self.api.clone(),
             objection: self.objection.clone(),
         }
@@ -270,18 +278,18 @@ impl ChronikStartGuard {
 }
 
 impl StartGuard for ChronikStartGuard {
-    /// Runs `check_now`, unless a recent check has found an obstacle. That obstacle is returned again for
+    /// Runs `check_now`, unless a recent check has vetoed the start. That veto is returned again for
     /// `RECHECK_INTERVAL`, or for as long as the check took if that is longer.
     fn check<'a>(
         &'a self,
         start: &'a ServerStart<'a>,
-    ) -> BoxFuture<'a, Result<Option<Box<dyn StartStep>>, Obstacle>> {
+    ) -> BoxFuture<'a, Result<Option<Box<dyn StartStep>>, StartVeto>> {
         Box::pin(async move {
-            let last = self.obstacle.borrow().clone();
-            if let Some((obstacle, due)) = last
+            let last = self.veto.borrow().clone();
+            if let Some((veto, due)) = last
                 && now() < due
             {
-                return Err(obstacle);
+                return Err(veto);
             }
 
             let began = now();
@@ -290,9 +298,9 @@ impl StartGuard for ChronikStartGuard {
 
             let cached = match &result {
                 Ok(_) => None,
-                Err(obstacle) => Some((obstacle.clone(), now() + pause)),
+                Err(veto) => Some((veto.clone(), now() + pause)),
             };
-            self.obstacle.send_replace(cached);
+            self.veto.send_replace(cached);
             result
         })
     }
@@ -362,6 +370,51 @@ impl Peer {
             return None;
         };
         Some((self.id, status))
+    }
+}
+
+/// Returns the local server's Raft address.
+fn own_address<'a>(start: &'a ServerStart<'_>) -> Option<&'a str> {
+    let (_, address) = RAFT.of(start.voters.get(&start.me)?)?;
+    Some(address)
+}
+
+/// Applies the rule of [`moved_server`] to a server that is now at `address`, if both other voters have a leader and
+/// expect it elsewhere. In any other case, they may need this server for their quorum.
+fn check_moved_server(
+    start: &ServerStart<'_>,
+    address: &str,
+    peers: &[Peer],
+) -> Result<(), StartVeto> {
+    let [first, second] = peers else {
+        return Ok(());
+    };
+    let mut lists = BTreeMap::new();
+    for peer in peers {
+        let Some(status) = peer.status_with_leader() else {
+            return Ok(());
+        };
+        if status.address_of(start.me).is_none_or(|it| it == address) {
+            return Ok(());
+        }
+        lists.insert(peer.id, status);
+    }
+
+    let is_version_known = |peer: &Peer| {
+        peer.version.is_some_and(|version| {
+            ClusterRules::of(&[&version.to_string()]).allows_automatic_changes()
+        })
+    };
+    let may_replace = start.has_auto_replace && peers.iter().all(is_version_known);
+    let partitions = with_leaders_in_sync(lists[&first.id], &lists);
+
+    match moved_server::decide(start.me, [first.id, second.id], &partitions, may_replace) {
+        Outcome::Start => Ok(()),
+        Outcome::Wait(reason) => Err(Delayed.because(reason).into()),
+        Outcome::Replace => Err(StartVeto::Stranded(format!(
+            "the other servers cannot reach this one at {address}, and both have every partition in \
+             sync"
+        ))),
     }
 }
 

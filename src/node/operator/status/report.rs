@@ -461,6 +461,7 @@ fn local_server(seen: &PolledServerStatus, repair: &RepairState) -> LocalServer 
         recovers_on_start: facts
             .is_some_and(|facts| matches!(facts.recovery_method, Some(Recovery::Start))),
         has_readable_data: facts.is_some_and(|facts| facts.data.is_some()),
+        has_pinned_data: facts.is_some_and(|facts| facts.has_pinned_data),
         peer_endpoints: facts
             .and_then(|facts| facts.endpoints.first())
             .map(|endpoint| endpoint.names)
