@@ -1,5 +1,6 @@
 //! The public membership view: an ordered, versioned list of members, derived from gossip.
 
+pub mod check_results;
 mod coordinate;
 pub mod datacenter;
 pub mod former_id;

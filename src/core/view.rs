@@ -10,7 +10,6 @@
 mod absence;
 pub mod announced_check;
 pub mod check_failures;
-pub mod check_results;
 mod compact_maps;
 mod completeness;
 pub mod endpoint_ips;

@@ -31,11 +31,10 @@ use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
 use chronik_core::{
     bootstrap::ClusterId,
-    membership::{DIMENSIONS, MemberStatus, Reach},
+    membership::{DIMENSIONS, MemberStatus, Reach, check_results::CheckResults},
     mode::VoterSource,
     node::{ClusterName, EndpointName, Endpoints, Epoch, NodeId, NodeName, Role, Tags},
     quorum::{Basis, QuorumStatus},
-    view::check_results::CheckResults,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -137,6 +137,7 @@ fn host_goes_only_while_most_copies_stay() {
 
     take_seat(third, &dirs[2]);
     wait_for_health(&spare, "caught-up", 200);
+    wait_for_health(first, "caught-up", 200);
     assert_succeeds(first, "leave --for-good");
 }
 

@@ -20,7 +20,7 @@ from chronik_steps import (
     wait_until_readable,
     write,
 )
-from hosts import consistently, eventually
+from hosts import REPO, consistently, eventually
 
 CURRENT = "2.20.7"
 HEALTHY = "HEALTHY: 3 of 3 voters are alive"
@@ -128,6 +128,25 @@ def test_double_tolerance_follows_the_in_sync_replicas(new_double):
     assert double.post(first, "topics", {"names": ["single"], "partitions": 3, "replication_factor": 1})
     wait_for_status(first, f"{second} holds the only copy of partition")
     assert "--i-will-lose-data" in second.run("chronik-agent maintenance acquire --timeout 5s").text
+
+
+def test_double_pods_of_the_chart_are_ready_only_beside_complete_replicas(new_double):
+    template = (REPO / "deploy/helm/chronik-agent/templates/_sidecar.tpl").read_text()
+    script = re.search(r"command: \[/bin/sh, -c, ('.*')", template)[1]
+    double = new_double()
+    hosts = double.bootstrap()
+
+    def ready():
+        return [host for host in hosts if host.run(f"/bin/sh -c {script} chronik-agent").ok]
+
+    eventually(lambda: ready() == list(hosts))
+
+    double.set("3.lag")
+    double.write(hosts[0])
+    eventually(lambda: ready() == double.cluster.leader_first()[:1])
+
+    (double.dir / "3.lag").unlink()
+    eventually(lambda: ready() == list(hosts))
 
 
 def test_double_partition_and_restarts_of_all(new_double):

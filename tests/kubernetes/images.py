@@ -100,7 +100,7 @@ def load_chronik(name: str, binary: Path) -> None:
         "User": "1001",
         "Volumes": {"/data": {}},
     }
-    load(name, {"/usr/local/bin/chronik-server": binary}, **config)
+    load(name, {"/usr/local/bin/chronik-server": binary, "/bin/sh": Path("/bin/sh")}, **config)
 
 
 def load_server(name: str, programs: list[Path], entrypoint: list[str]) -> None:

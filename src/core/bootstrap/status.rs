@@ -8,6 +8,7 @@ use super::{
     decision::{instruction::Decision, reason::Reason},
     operator::{directive::DirectiveSummary, override_proposal::OverrideProposal},
     paxos::certificate::Certificate,
+    replicated::signed_server_report::ServerDataClaim,
     server_report::ServerReport,
 };
 use crate::node::NodeId;
@@ -42,7 +43,7 @@ pub struct Status {
     /// been added to the cluster.
     pub admits: Option<NodeId>,
     /// What this agent has last published about its server's data. Unlike `server`, it outlasts a restart.
-    pub own_data: Option<super::ServerDataClaim>,
+    pub own_data: Option<ServerDataClaim>,
 }
 
 impl Status {

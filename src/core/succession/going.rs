@@ -9,7 +9,7 @@ use super::{
     policy::replaces_voters,
     seats::Seat,
 };
-use crate::view::check_results;
+use crate::membership::check_results;
 
 /// Time after an agent's start for which its seat stays marked. A termination notice is read again within it.
 const MARK_KEEPING_TIME: Duration = Duration::from_secs(10);

@@ -8,13 +8,12 @@ use std::{
 
 use super::{
     announced_check::{self, AnnouncedChecks},
-    check_results,
     own_check::CHECK_INTERVAL,
     probe::{Probe, ProbeId, ProbeKind, ProbeOutcome},
     probe_series::{EndpointProbes, Finding, ProbeSeries, VacancyExcuse},
 };
 use crate::{
-    membership::Member,
+    membership::{Member, check_results},
     node::{EndpointName, NodeId},
 };
 

@@ -5,9 +5,11 @@
 
 use std::{collections::BTreeMap, fmt};
 
-use super::check_results::{self, CheckState};
 use crate::{
-    membership::{Member, ReservedTag},
+    membership::{
+        Member, ReservedTag,
+        check_results::{self, CheckState},
+    },
     node::EndpointName,
 };
 

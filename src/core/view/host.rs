@@ -8,14 +8,13 @@ use std::{
 
 use super::{
     absence::{Absence, AgentState},
-    check_results,
     inputs::ViewInputs,
     probe_series::{Finding, VacancyExcuse},
     usable::{Completeness, UsableMember, UsableServer},
 };
 use crate::{
     gossip::Silence,
-    membership::{Member, MemberStatus},
+    membership::{Member, MemberStatus, check_results},
     mode::shows_server,
     node::{Endpoints, Role},
 };

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::check_results::CheckState;
+use crate::membership::check_results::CheckState;
 
 /// The time from the start of one check to the start of the next. A frozen service thus fails within three intervals.
 pub const CHECK_INTERVAL: Duration = Duration::from_secs(2);

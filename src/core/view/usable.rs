@@ -6,12 +6,11 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    check_results,
     compact_maps::{TagList, UsableEndpoints},
     endpoint_ips::{self, EndpointIps},
 };
 use crate::{
-    membership::{Member, ReservedTag, datacenter},
+    membership::{Member, ReservedTag, check_results, datacenter},
     node::{Endpoints, NodeId, NodeName, Role, Tags},
 };
 

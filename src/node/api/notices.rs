@@ -3,13 +3,13 @@
 use std::net::SocketAddr;
 
 use chronik_core::{
-    membership::{Member, MemberStatus, ReservedTag},
-    node::{Endpoints, NodeId, Tags},
-    string_enum::StringEnum as _,
-    view::{
-        UsableServer,
+    membership::{
+        Member, MemberStatus, ReservedTag,
         check_results::{self, CheckResults},
     },
+    node::{Endpoints, NodeId, Tags},
+    string_enum::StringEnum as _,
+    view::UsableServer,
 };
 use chronik_rules::planner::ChangeAction;
 use schemars::JsonSchema;

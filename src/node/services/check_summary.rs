@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 
 use chronik_core::{
-    membership::Membership,
+    membership::{
+        Membership,
+        check_results::{self, CheckState},
+    },
     node::EndpointName,
-    view::check_results::{self, CheckState},
 };
 
 #[derive(Debug, Default)]

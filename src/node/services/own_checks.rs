@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
-use chronik_core::view::{
-    announced_check::AnnouncedChecks,
-    check_failures::{CheckFailures, FailureKind},
-    check_results::{CheckResults, CheckState},
+use chronik_core::{
+    membership::check_results::{CheckResults, CheckState},
+    view::{
+        announced_check::AnnouncedChecks,
+        check_failures::{CheckFailures, FailureKind},
+    },
 };
 
 use super::{check_announcement, check_definition::EndpointCheck};

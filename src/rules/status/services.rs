@@ -1,13 +1,15 @@
 //! Determines the state of a host's endpoints. An endpoint works exactly if the view offers it to clients.
 
-pub(super) use chronik_core::view::check_results::is_draining;
+pub(super) use chronik_core::membership::check_results::is_draining;
 use chronik_core::{
-    membership::Member,
+    membership::{
+        Member,
+        check_results::{self, CheckState},
+    },
     node::EndpointName,
     view::{
         View,
         check_failures::{self, FailureKind},
-        check_results::{self, CheckState},
     },
 };
 use schemars::JsonSchema;

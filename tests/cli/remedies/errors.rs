@@ -47,6 +47,11 @@ fn coverage_table() -> Vec<(&'static str, MessageCoverage)> {
         ),
         ("has not reported data yet: see", Informational),
         ("has no seat yet: see", Informational),
+        ("mount the right volume, or see", Informational),
+        (
+            "repeat the command once `chronik-agent health --for caught-up` passes",
+            Test("host_goes_only_while_most_copies_stay"),
+        ),
         ("no seat has data for it to copy: see", Informational),
         (
             "`chronik-agent bootstrap create` on one host",

@@ -3,11 +3,13 @@
 use std::{convert::Infallible, io, sync::Arc, time::Duration};
 
 use chronik_core::{
-    membership::{Metadata, ReservedTag},
+    membership::{
+        Metadata, ReservedTag,
+        check_results::{self, CheckResults, CheckState},
+    },
     node::Endpoints,
     view::{
         check_failures::{AnnouncedFailure, FailureKind},
-        check_results::{self, CheckResults, CheckState},
         own_check::{DEFAULT_TIMEOUT, OwnCheck},
     },
 };

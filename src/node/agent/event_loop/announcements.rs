@@ -5,10 +5,10 @@ use std::time::Instant;
 use chronik_core::{
     gossip::Gossip,
     machine::Machine,
-    membership::ReservedTag,
+    membership::{ReservedTag, check_results},
     mode::shows_server,
     succession::Going,
-    view::{announced_check, check_failures, check_results, endpoint_ips},
+    view::{announced_check, check_failures, endpoint_ips},
 };
 
 use crate::{

@@ -1,12 +1,14 @@
 //! Carries out `POST /v1/drain`, which takes this host out of the answers to clients, or puts it back.
 //!
-//! The host announces a drain among the results of its checks (`core/view/check_results`).
+//! The host announces a drain among the results of its checks (`core/membership/check_results`).
 
 use std::time::{Duration, Instant};
 
 use axum::{http::StatusCode, response::Response};
 use chronik_core::{
-    membership::MemberStatus, mode::expects_cluster, node::Role, view::check_results,
+    membership::{MemberStatus, check_results},
+    mode::expects_cluster,
+    node::Role,
 };
 use chronik_rules::status::list;
 use tokio::time::timeout;

@@ -9,9 +9,9 @@ use axum::{
 };
 use bytes::Bytes;
 use chronik_core::{
-    membership::{Coordinate, Member, MemberStatus, datacenter},
+    membership::{Coordinate, Member, MemberStatus, check_results, datacenter},
     node::{ClusterName, NodeId, Role, TagKey},
-    view::{check_failures, check_results},
+    view::check_failures,
 };
 use serde::{Serialize, Serializer};
 

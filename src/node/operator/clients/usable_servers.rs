@@ -11,10 +11,10 @@ use std::{
 
 use chronik_core::{
     bootstrap::{Attestation, Voter},
-    membership::{Member, MemberStatus},
+    membership::{Member, MemberStatus, check_results},
     node::{NodeId, Role},
     quorum::QuorumStatus,
-    view::{UsableServer, View, check_results},
+    view::{UsableServer, View},
 };
 use chronik_rules::planner::{MemberState, MemberVerdict};
 use chronik_servers::EndpointRole;

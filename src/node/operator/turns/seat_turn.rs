@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use chronik_core::{
+    membership::check_results,
     mode::VoterSource,
     succession::{Going, MustStay},
     turn::{HostTurn, RestartFacts},
-    view::check_results,
 };
 use chronik_os::clock::now;
 

@@ -7,10 +7,9 @@ use std::{
 
 use chronik_core::{
     escape::shown,
-    membership::{MemberStatus, Reach, ReservedTag},
+    membership::{MemberStatus, Reach, ReservedTag, check_results::CheckState},
     node::{EndpointName, Role},
     string_enum::StringEnum,
-    view::check_results::CheckState,
 };
 use chronik_node::api::{
     self, Member,

@@ -3,10 +3,12 @@
 use std::{num::NonZeroU16, time::Instant};
 
 use chronik_core::{
-    membership::{BootstrapSummary, Metadata, ReservedTag},
+    membership::{
+        BootstrapSummary, Metadata, ReservedTag,
+        check_results::{self, CheckResults, CheckState},
+    },
     node::{EndpointName, Endpoints, Role, Tags},
     view::{
-        check_results::{self, CheckResults, CheckState},
         own_check::{DEFAULT_TIMEOUT, OwnCheck},
         probe::{Probe, ProbeKind, ProbeOutcome},
     },
