@@ -123,6 +123,7 @@ fn host_goes_only_while_most_copies_stay() {
         "drain",
         "maintenance run --wait 2s -- true",
         "health --for replicated",
+        "wait --for caught-up --timeout 2s",
     ] {
         let refused = run_cli_on(first, command);
         assert_ne!(refused.code, 0, "{command}");
@@ -137,7 +138,7 @@ fn host_goes_only_while_most_copies_stay() {
 
     take_seat(third, &dirs[2]);
     wait_for_health(&spare, "caught-up", 200);
-    wait_for_health(first, "caught-up", 200);
+    assert_succeeds(first, "wait --for caught-up");
     assert_succeeds(first, "leave --for-good");
 }
 

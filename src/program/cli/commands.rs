@@ -12,6 +12,7 @@ pub(crate) mod discover;
 mod drain;
 pub(crate) mod event;
 pub(crate) mod forget;
+mod health;
 pub(crate) mod join_leave;
 pub(crate) mod keygen;
 pub(crate) mod keys;
@@ -143,7 +144,7 @@ pub(crate) enum Command {
     /// Check that the agent is responding
     ///
     /// Intended for container health checks. Exits with code 0 if healthy, and with code 1 otherwise.
-    Health(join_leave::HealthArgs),
+    Health(health::HealthArgs),
     /// Run a demo cluster on this host
     ///
     /// Starts a few agents and shows how they discover each other. Runs until Ctrl-C.
@@ -307,7 +308,7 @@ impl Command {
             Self::Leave(args) => join_leave::leave(args, voters::remove_local_server, output).await,
             Self::Forget(args) => forget::run(args, output).await,
             Self::Discover(args) => discover::run(&args, output).await,
-            Self::Health(args) => join_leave::health(args, output).await,
+            Self::Health(args) => health::run(args, output).await,
             Self::Demo(args) => demo::run(&args, output, interrupt).await,
             Self::Config(args) => config_and_tags::config(args, output).await,
             Self::Tags(args) => config_and_tags::tags(args, output).await,

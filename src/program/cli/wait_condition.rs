@@ -44,7 +44,7 @@ impl FromStr for Condition {
             "bootstrap" => Ok(Self::Bootstrap),
             "established" => Ok(Self::Established),
             "vote" => Ok(Self::Vote),
-            _ => Err("write joined, members=N, quorum, bootstrap, established or vote".to_owned()),
+            _ => Err("write joined, members=N, quorum, bootstrap or established; `wait` also takes vote, replicated and caught-up".to_owned()),
         }
     }
 }

@@ -1,11 +1,12 @@
 //! `wait`: blocks until a condition is met.
 
-use std::time::Duration;
+use std::{str::FromStr, time::Duration};
 
 use chronik_core::escape::shown;
-use chronik_node::api;
+use chronik_node::api::{self, health::HealthCheck, status::ClusterStatus};
 use clap::Args;
 
+use super::health::fetch_evidence;
 use crate::cli::{
     api_flags::ApiFlags,
     client::{Client, ClientError, RawApiResponse},
@@ -13,6 +14,27 @@ use crate::cli::{
     output::{Format, Outcome, Output, summary, table, wait_progress::WaitProgress},
     wait_condition::{Condition, ConditionWaitResult, DecisionRequester},
 };
+
+/// The pause between two health checks.
+const HEALTH_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The value of `--for`.
+#[derive(Debug, Clone, Copy)]
+enum Goal {
+    State(Condition),
+    Health(HealthCheck),
+}
+
+impl FromStr for Goal {
+    type Err = String;
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text {
+            "replicated" => Ok(Self::Health(HealthCheck::Replicated)),
+            "caught-up" => Ok(Self::Health(HealthCheck::CaughtUp)),
+            _ => text.parse().map(Self::State),
+        }
+    }
+}
 
 /// The flags of `wait`.
 #[derive(Debug, Args)]
@@ -34,11 +56,13 @@ pub(crate) struct WaitArgs {
     /// `vote`: the local server is a voter.
     ///
     /// For the last three, a `conflict` decision ends the wait with exit code 1.
+    ///
+    /// `replicated` or `caught-up`: that check of `health` passes, so the next host may go.
     #[arg(
         long = "for",
-        value_name = "joined|members=N|quorum|bootstrap|established|vote"
+        value_name = "joined|members=N|quorum|bootstrap|established|vote|replicated|caught-up"
     )]
-    what: Condition,
+    what: Goal,
     /// How long to wait, including the time for the agent to start
     #[arg(
         long,
@@ -52,20 +76,73 @@ pub(crate) struct WaitArgs {
     format: Option<Format>,
 }
 
-/// Runs `wait`, and prints the response that met the condition. Except for `vote`, it asks on the server's behalf, so
-/// the agent may record that the server has been given its bootstrap decision.
+/// Runs `wait`, and prints the response that met the condition.
 pub(crate) async fn run(args: &WaitArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
+    match args.what {
+        Goal::State(condition) => wait_for_state(args, condition, output).await,
+        Goal::Health(check) => wait_for_health(args, check, output).await,
+    }
+}
+
+async fn wait_for_health(
+    args: &WaitArgs,
+    check: HealthCheck,
+    output: &mut Output<'_>,
+) -> Result<Outcome, CliError> {
+    let client = args.at.client()?;
+    let mut waiting = WaitProgress::new(Some(args.timeout), output);
+
+    let polling = poll_health(&client, check, &mut waiting);
+    let (passed, status) = match tokio::time::timeout(args.timeout, polling).await {
+        Ok(Ok(result)) => result,
+        Ok(Err(error)) if !error.is_transient() => return Err(error.into()),
+        Ok(Err(_)) | Err(_) => return Ok(waiting.report_timeout()?),
+    };
+
+    let status = serde_json::json!(status);
+    match args.format {
+        None if output.terminal => writeln!(output.out, "{passed}")?,
+        None | Some(Format::Json) => writeln!(output.out, "{status}")?,
+        Some(Format::Table) => table::show_fields(output, &status)?,
+    }
+    Ok(Outcome::Done)
+}
+
+/// Repeats `check` until it passes. Returns its sentence, and the status on which it passed.
+async fn poll_health(
+    client: &Client,
+    check: HealthCheck,
+    waiting: &mut WaitProgress<'_, '_>,
+) -> Result<(&'static str, ClusterStatus), ClientError> {
+    loop {
+        let evidence = waiting.retry(async || fetch_evidence(client).await).await?;
+        match evidence.check(check) {
+            Ok(passed) => return Ok((passed, evidence.status)),
+            Err(problems) => waiting.set_reason(problems.join("; ")),
+        }
+        waiting
+            .report_during(tokio::time::sleep(HEALTH_INTERVAL))
+            .await;
+    }
+}
+
+/// Except for `vote`, this asks on the server's behalf, so the agent may record that the server has been given its
+/// bootstrap decision.
+async fn wait_for_state(
+    args: &WaitArgs,
+    condition: Condition,
+    output: &mut Output<'_>,
+) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
     // No server starts on a vote. A record would make the agent guard data that does not exist.
-    let requester = if args.what == Condition::Vote {
+    let requester = if condition == Condition::Vote {
         DecisionRequester::Launcher(None)
     } else {
         DecisionRequester::Server
     };
 
     let mut waiting = WaitProgress::new(Some(args.timeout), output);
-    let waited = args
-        .what
+    let waited = condition
         .wait(&client, &requester, Some(args.timeout), &mut waiting)
         .await;
 
@@ -85,11 +162,11 @@ pub(crate) async fn run(args: &WaitArgs, output: &mut Output<'_>) -> Result<Outc
         None if waiting.output.terminal => writeln!(
             output.out,
             "{}",
-            shown(&summary(args.what, &client, &response)?)
+            shown(&summary(condition, &client, &response)?)
         )?,
         None | Some(Format::Json) => output.out.write_all(&response.body)?,
         Some(Format::Table) => {
-            table::show_fields(waiting.output, &client.parse(args.what.path(), &response)?)?
+            table::show_fields(waiting.output, &client.parse(condition.path(), &response)?)?
         }
     }
     Ok(Outcome::Done)

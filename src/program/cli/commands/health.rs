@@ -1,0 +1,78 @@
+//! `health`: checks the agent or its server once.
+
+use std::time::Duration;
+
+use chronik_node::api::{
+    self,
+    health::{HealthCheck, HealthEvidence},
+};
+use clap::Args;
+
+use super::members::enum_parser;
+use crate::cli::{
+    api_flags::ApiFlags,
+    client::{Client, ClientError},
+    error::CliError,
+    output::{Outcome, Output},
+};
+
+/// The flags of `health`.
+#[derive(Debug, Args)]
+pub(crate) struct HealthArgs {
+    #[command(flatten)]
+    at: ApiFlags,
+    /// Also check the local server. Use this for readiness or to pace a rolling change, not as a liveness probe
+    #[arg(long = "for", value_parser = enum_parser::<HealthCheck>())]
+    what: Option<HealthCheck>,
+}
+
+/// Runs `health`. Without a condition, it checks only that the agent responds; with one, it checks the local server. A
+/// failed check (`Failed`) and a failed request (an error) both exit with 1.
+pub(crate) async fn run(args: HealthArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
+    let client = args.at.client()?;
+    let Some(what) = args.what else {
+        // The duration is the extra time allowed for a long poll, which this is not. The usual timeout applies.
+        let response = client.get("/livez", Duration::ZERO).await?;
+        output.out.write_all(&response.body)?;
+        return Ok(Outcome::Done);
+    };
+
+    match fetch_evidence(&client).await?.check(what) {
+        Ok(passed) => {
+            writeln!(output.out, "{passed}")?;
+            Ok(Outcome::Done)
+        }
+        Err(problems) => {
+            writeln!(output.err, "{}", problems.join("\n"))?;
+            Ok(Outcome::Failed)
+        }
+    }
+}
+
+/// Collects from the agent what the health conditions are judged on.
+pub(super) async fn fetch_evidence(client: &Client) -> Result<HealthEvidence, ClientError> {
+    // A peek does not make the agent record that the server has been given its bootstrap decision.
+    let known = client.peek_bootstrap().await?;
+    let info: api::Info = client.get_json("/v1/info").await?;
+    let myself: api::LocalAgentInfo = client.get_json("/v1/self").await?;
+
+    // A driver polls the server of `--server`. `myself.driver` alone would miss one that has not polled yet.
+    let has_driver = info.config.server.is_some() || myself.driver.is_some();
+    let voters = if has_driver {
+        Some(client.get_json("/v1/voters").await?)
+    } else {
+        None
+    };
+    let status = client.get_json("/v1/status").await?;
+
+    let reason_codes = known.reasons.iter().map(|reason| reason.code.as_str());
+    Ok(HealthEvidence {
+        id: myself.id,
+        // A surplus server is one that must wait because the cluster has enough voters.
+        is_surplus: HealthEvidence::is_surplus(known.decision, reason_codes),
+        is_voter: known.has_vote(client.voter_source().await?),
+        report: myself.server,
+        voters,
+        status,
+    })
+}
