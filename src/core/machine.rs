@@ -410,10 +410,24 @@ impl Machine {
         let cluster = self.bootstrap_status.cluster.as_ref();
         let is_allowed = member
             .is_some_and(|member| may_reap(member, cluster) || self.is_departed_non_voter(member));
-        if is_allowed && let Some(peer) = self.gossip.peer(id) {
+        if is_allowed
+            && !self.has_idle_successor(id)
+            && let Some(peer) = self.gossip.peer(id)
+        {
             self.gossip.forget(peer, now);
             self.sync_membership(now);
         }
+    }
+
+    /// Returns true if the data of `former` has moved to another agent, whose server does not run. If that agent gives the
+    /// data up, `former` is the voter again, and its replacement needs the evidence of its termination.
+    fn has_idle_successor(&self, former: NodeId) -> bool {
+        let Some(cluster) = &self.bootstrap_status.cluster else {
+            return false;
+        };
+        let current = self.bootstrap.current_agent_of(former, cluster.id);
+        let agent = self.membership().members.get(&current);
+        current != former && agent.is_some_and(|agent| agent.bootstrap.server_up == Some(false))
     }
 
     /// Returns true if `member` is down and has no vote on the agents' own list, in a cluster that may never be established.

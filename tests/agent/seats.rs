@@ -307,6 +307,26 @@ fn data_of_another_cluster_is_refused_until_it_is_moved_aside() {
 }
 
 /// A mistyped directory would stay empty, so that the creator would create the cluster at each start.
+/// All agents are new, and the servers make the two plain calls of 0.9.0.
+#[test]
+fn data_from_before_the_agents_gets_no_seat_by_a_plain_request() {
+    let [first, second, empty] = &start_founders();
+
+    for agent in [first, second] {
+        assert_eq!(agent.put("/v1/server", HAS_DATA).status(), 200);
+        let (status, detail) = agent.get("/v1/peers").problem();
+        assert_eq!(status, 503);
+        assert!(detail.contains("before it first got its peers"), "{detail}");
+    }
+    let answer = empty.get("/v1/peers");
+    assert!(answer.status() == 503 || answer.json()["create"] == false);
+    wait_for_status(first, "belongs to another cluster", "own-server.md");
+
+    let dir = TestDir::new();
+    dir.file("data", "");
+    assert_eq!(take_seat(first, &dir)["create"], false);
+}
+
 #[test]
 fn command_refuses_a_data_directory_that_does_not_exist() {
     let dir = TestDir::new();

@@ -66,7 +66,11 @@ impl Policy<'_> {
         if has_spoken || self.seats.entry_of(agent.id).is_some() {
             return None;
         }
+        self.full_seat_at(agent)
+    }
 
+    /// Returns the full seat whose holder last ran at the address of `agent`, and is not known to be gone.
+    fn full_seat_at(&self, agent: &Member) -> Option<&Seat> {
         self.seats.occupied().find(|seat| {
             was_at(seat.holder, seat.ip, agent.addr, self.membership)
                 && self.is_full(&seat.holder)
@@ -256,6 +260,7 @@ impl Seating<'_> {
                 presented: cluster_id,
                 known,
             }),
+            None if self.has_earlier_data() => Err(Refusal::Earlier),
             None if self.seats.entry_of(self.me).is_some() => Ok(None),
             None => {
                 let by_request = self.seat_of_plain_request().filter(|(_, at)| *at <= now);
@@ -265,6 +270,23 @@ impl Seating<'_> {
                 Ok(seat.map(|seat| seat.ordinal))
             }
         }
+    }
+
+    /// Returns true if a founder's server makes plain requests with data that this cluster cannot have given it, as after
+    /// all agents have lost their state. A launcher would have presented the identity of such data.
+    fn has_earlier_data(&self) -> bool {
+        let bootstrap = self.view.bootstrap;
+        let cluster = self.view.cluster;
+        let initial_config = cluster.initial_config.as_ref();
+        let is_founder = initial_config.is_some_and(|config| config.founder(self.me).is_some());
+        let was_answered = bootstrap
+            .start_history(cluster.id)
+            .is_some_and(|history| history.has_been_given_peers() || history.has_given_decision());
+
+        let is_plain_request = self.intent.has_asked && !self.intent.has_launcher;
+        let has_data = bootstrap.server_report().is_some_and(|it| it.has_state);
+        let has_creator = self.seats.creation.creator.is_some();
+        is_plain_request && has_data && is_founder && !was_answered && !has_creator
     }
 
     /// Returns the seat of an earlier agent whose server has reported under the same id as the local one.
@@ -284,18 +306,33 @@ impl Seating<'_> {
     /// this agent inherits it. That request does not say whether the data is still there, so the server stays the same
     /// member until it says otherwise.
     fn seat_of_plain_request(&self) -> Option<(&Seat, Instant)> {
-        if !self.intent.has_asked || self.view.bootstrap.attestation() != Attestation::Silent {
+        let attestation = self.view.bootstrap.attestation();
+        let is_seated = self.seats.entry_of(self.me).is_some();
+        if !self.intent.has_asked || attestation == Attestation::Empty || is_seated {
             return None;
         }
 
-        let seat = self.own_seat_in_doubt()?;
-        let me = self.view.membership.members.get(&self.me)?;
+        let members = &self.view.membership.members;
+        let me = members.get(&self.me)?;
+        let seat = self.policy.full_seat_at(me)?;
+
+        // The address alone counts only if nothing else is known about the holder.
+        let is_listed = members.contains_key(&seat.holder);
+        let has_instance = self.policy.hosts.instance_of(&seat.holder).is_some();
+        let evidence = evidence_from(me, seat.holder, &self.policy);
+        if evidence.is_none() && (is_listed || has_instance) {
+            return None;
+        }
+        // While gossip lists the holder, its report is kept, and shows whether this is the same server.
+        if attestation == Attestation::HoldsData && is_listed {
+            return None;
+        }
+
         // A cloud first lists a new host at a reused address under the old instance.
-        let is_in_cloud = evidence_from(me, seat.holder, &self.policy)? == Departure::NewAgent;
-        let delay = if is_in_cloud {
-            LISTING_DELAY
-        } else {
+        let delay = if evidence == Some(Departure::Namesake) {
             Duration::ZERO
+        } else {
+            LISTING_DELAY
         };
         Some((seat, self.policy.started + delay))
     }

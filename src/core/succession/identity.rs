@@ -34,6 +34,11 @@ pub enum Refusal {
         known: ClusterId,
     },
     #[error(
+        "the server had data before it first got its peers, so its ordinal may have changed: see \
+         \"If agents lose their state\" in own-server.md"
+    )]
+    Earlier,
+    #[error(
         "the server's data is that of member {ordinal}, which may still run on {holder}: if the data \
          has moved, stop that host"
     )]
@@ -66,7 +71,7 @@ impl Refusal {
     /// Returns `None` for a refusal that says nothing about the data.
     pub(super) fn kind(&self) -> Option<RefusalKind> {
         match self {
-            Self::OtherCluster { .. } => Some(RefusalKind::OtherCluster),
+            Self::OtherCluster { .. } | Self::Earlier => Some(RefusalKind::OtherCluster),
             Self::HolderMayRun { .. } | Self::Copy { .. } => Some(RefusalKind::InUse),
             Self::Replaced(_) => Some(RefusalKind::Replaced),
             Self::Unknown(_) => None,

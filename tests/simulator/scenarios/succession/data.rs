@@ -266,6 +266,31 @@ fn heirs_do_not_renew_their_list_while_a_listed_host_is_silent() {
     assert!(FOUNDERS.iter().all(|host| !group.has_quorum(*host)));
 }
 
+/// After a power cut, no agent remembers the holder, and its report may have expired. The server makes only plain calls.
+#[test]
+fn new_agent_at_the_address_of_a_forgotten_holder_inherits_its_seat() {
+    for has_data in [false, true] {
+        let host = FOUNDERS[2];
+        let mut group = with_data(default_group(0));
+        let answer = look(&mut group, host).unwrap();
+
+        group.power_off(&FOUNDERS);
+        group.cluster.world.wipe(host);
+        for host in FOUNDERS {
+            group.power_on(host);
+        }
+        group.run_for(10 * SECOND);
+        if has_data {
+            report_data_of(&mut group, host, &answer);
+        }
+        assert!(ask(&mut group, host).is_err(), "{has_data}");
+        group.run_for(60 * SECOND);
+
+        let inherited = places(&mut group, &[host]);
+        assert_eq!(inherited, [(answer.seat, answer.ordinal)], "{has_data}");
+    }
+}
+
 fn restart_all(group: &mut Group) {
     let hosts = group.cluster.hosts.clone();
     group.power_off(&hosts);
