@@ -1,6 +1,9 @@
 //! A host whose server has reported data outranks an empty one.
 
-use chronik_core::succession::{CreatorRefused, RenewalRefused};
+use chronik_core::{
+    bootstrap::ServerReport,
+    succession::{CreatorRefused, RenewalRefused},
+};
 
 use super::{
     Encryption, FOUNDERS, SECOND,
@@ -281,7 +284,14 @@ fn new_agent_at_the_address_of_a_forgotten_holder_inherits_its_seat() {
         }
         group.run_for(10 * SECOND);
         if has_data {
-            report_data_of(&mut group, host, &answer);
+            // No stored report has this id, as if the holder's had expired.
+            let report = ServerReport {
+                has_state: true,
+                once: true,
+                ..ServerReport::blank("unlinked".to_owned().try_into().unwrap())
+            };
+            let world = &mut group.cluster.world;
+            world.drive_machine(host, |machine, now| machine.server_attests(report, now));
         }
         assert!(ask(&mut group, host).is_err(), "{has_data}");
         group.run_for(60 * SECOND);
