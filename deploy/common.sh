@@ -169,7 +169,7 @@ install_files() {
     done
     # They also link to the design notes and the walk-throughs, which keep their paths below the pages.
     local page
-    for page in $(find src -name '*.md') deploy/README.md examples/{embedded,galera,minio,mongodb,python,vault}/README.md; do
+    for page in $(find src -name '*.md') deploy/README.md examples/{embedded,galera,minio,mongodb,nomad,python,vault}/README.md; do
         install -D -m 644 "$page" "$doc/$page"
         sed -i 's|\.\./docs/|../|g' "$doc/$page"
         find "$doc" -maxdepth 2 -type f -name '*.md' ! -path "$doc/src/*" -exec sed -i "s|\.\./$page|$page|g" {} +
