@@ -130,6 +130,7 @@ HOOK_VERSIONS = {
     "dqlite": [Version("current", "bookworm", ("libdqlite0", "libraft2", "libuv1"))],
     "galera": [Version("current", "system")],
     "minio": [Version("current", "conda-forge", ("minio-server=2025.01", "minio-client=2025.08"))],
+    "nomad": [Version("current", "conda-forge", ("nomad=1.11",))],
     "vault": [Version("current", "conda-forge", ("vault=2.0",))],
 }
 

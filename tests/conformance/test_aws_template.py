@@ -429,8 +429,8 @@ def test_user_data_rejects_a_wrong_checksum(new_cluster, auto_recover, has_data,
         assert text in call
 
 
-def boot(group, script, stack_status, count, stack=GROUP):
-    """Launches instances, runs their user data, and starts the units that it installs."""
+def install(group, script, stack_status, count, stack=GROUP):
+    """Launches instances, and runs their user data. The units that it installs are not started."""
     group.aws.client("s3").create_bucket(Bucket=BUCKET)
     hosts = [group.launch() for _ in range(count)]
     group.ec2.create_tags(Resources=[group.instance_ids[it] for it in hosts], Tags=[{"Key": "chronik", "Value": stack}])
@@ -442,8 +442,12 @@ def boot(group, script, stack_status, count, stack=GROUP):
     assert not any(re.search("CONTINUE|SUCCESS", host.check("cat /var/log/calls")) for host in hosts)
     for host in hosts:
         host.commands |= {service: unit_command(host, service) for service in ("agent", "server")}
-        group.start(host)
     return hosts
+
+
+def boot(group, script, stack_status, count, stack=GROUP):
+    """Launches instances, runs their user data, and starts the units that it installs."""
+    return [group.start(host) for host in install(group, script, stack_status, count, stack)]
 
 
 def latest_record(group):
