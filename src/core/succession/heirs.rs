@@ -303,12 +303,12 @@ impl Seating<'_> {
     }
 
     /// Returns the full seat of this host's earlier agent, if a plain request has asked for a seat, and the time from which
-    /// this agent inherits it. That request does not say whether the data is still there, so the server stays the same
-    /// member until it says otherwise.
+    /// this agent inherits it. That request presents no identity, so the server stays the same member until it says that
+    /// it is empty.
     fn seat_of_plain_request(&self) -> Option<(&Seat, Instant)> {
-        let attestation = self.view.bootstrap.attestation();
+        let is_empty = self.view.bootstrap.attestation() == Attestation::Empty;
         let is_seated = self.seats.entry_of(self.me).is_some();
-        if !self.intent.has_asked || attestation == Attestation::Empty || is_seated {
+        if !self.intent.has_asked || is_empty || is_seated {
             return None;
         }
 
@@ -321,10 +321,6 @@ impl Seating<'_> {
         let has_instance = self.policy.hosts.instance_of(&seat.holder).is_some();
         let evidence = evidence_from(me, seat.holder, &self.policy);
         if evidence.is_none() && (is_listed || has_instance) {
-            return None;
-        }
-        // While gossip lists the holder, its report is kept, and shows whether this is the same server.
-        if attestation == Attestation::HoldsData && is_listed {
             return None;
         }
 
