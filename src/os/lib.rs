@@ -15,6 +15,8 @@ pub mod process_stats;
 pub mod quota;
 pub mod shutdown;
 pub mod signals;
+mod sock_diag;
+pub mod socket_owner;
 pub mod spelling;
 pub mod stall;
 pub mod systemd;
