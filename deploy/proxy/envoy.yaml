@@ -14,8 +14,11 @@ static_resources:
             - name: agent
               domains: ["*"]
               routes:
-              - match: { prefix: /agent/ }
+              # Only reads, because the agent would take a change for one by the proxy's user.
+              - match: { prefix: /agent/, headers: [{ name: ":method", string_match: { safe_regex: { regex: GET|HEAD } } }] }
                 route: { cluster: agent, prefix_rewrite: /, host_rewrite_literal: localhost, timeout: 0s }
+              - match: { prefix: /agent/ }
+                direct_response: { status: 403 }
           http_filters:
           - name: envoy.filters.http.compressor
             typed_config:

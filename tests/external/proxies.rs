@@ -92,6 +92,21 @@ fn assert_events_arrive_while_stream_is_open(at: &str) {
     assert!(events.contains(&"event: members".to_owned()), "{events:?}");
 }
 
+/// The proxy runs as the agent's user, so the agent itself would accept these changes.
+fn assert_only_reads_pass(at: &str) {
+    for (method, path) in [
+        ("POST", "v1/leave"),
+        ("PUT", "v1/server"),
+        ("DELETE", "v1/maintenance"),
+    ] {
+        let error = curl(&format!("{at}{path}"), &["-X", method]).unwrap_err();
+        assert!(error.contains("error: 403"), "{method} {path}: {error}");
+    }
+
+    let head = curl(&format!("{at}livez"), &["--head"]).unwrap();
+    assert!(head.starts_with("HTTP/1.1 200"), "{head}");
+}
+
 /// Runs nginx with the configuration from the docs, which serves the agent under `/agent/`. Through that prefix, the
 /// web UI and the member list must load, and events must arrive unbuffered.
 #[test]
@@ -129,6 +144,7 @@ fn api_and_ui_work_under_nginx_path_prefix() {
     assert_web_ui_loads(&proxied_agent);
     assert_member_list_loads_plain_and_gzipped(&proxied_agent);
     assert_events_arrive_while_stream_is_open(&proxied_agent);
+    assert_only_reads_pass(&proxied_agent);
 }
 
 /// Runs HAProxy with the example configuration, which serves the agent under `/agent/`. Through that prefix, the
@@ -156,6 +172,7 @@ fn api_and_ui_work_under_haproxy_path_prefix() {
     assert_web_ui_loads(&proxied_agent);
     assert_member_list_loads_plain_and_gzipped(&proxied_agent);
     assert_events_arrive_while_stream_is_open(&proxied_agent);
+    assert_only_reads_pass(&proxied_agent);
 }
 
 /// Runs Envoy with the example configuration, which serves the agent under `/agent/`. Through that prefix, the
@@ -186,4 +203,5 @@ fn api_and_ui_work_under_envoy_path_prefix() {
     assert_web_ui_loads(&proxied_agent);
     assert_member_list_loads_plain_and_gzipped(&proxied_agent);
     assert_events_arrive_while_stream_is_open(&proxied_agent);
+    assert_only_reads_pass(&proxied_agent);
 }
