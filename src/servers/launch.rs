@@ -14,5 +14,6 @@ pub mod own_settings;
 pub mod restore_journal;
 pub mod seat_file;
 pub mod setting_origin;
+pub mod shell_script;
 pub mod template;
 pub mod wrapped_command;

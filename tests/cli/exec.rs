@@ -464,6 +464,61 @@ fn node_name_cannot_inject_into_rendered_config() {
     assert_eq!(read, json!({"name": name}));
 }
 
+/// JSON's quotes do not stop a shell, so a script gets the name through a variable, as the refusal says.
+#[test]
+fn node_name_stays_text_in_a_shell_script() {
+    let name = "db$(touch DIR/marker)";
+    let flags = [
+        "--bind=127.0.0.1:0",
+        "--node-name",
+        name,
+        "--bootstrap-expect=1",
+    ];
+    let agent = AgentProcess::launch(TestDir::new(), &flags);
+    let dir = agent.dir.0.display().to_string();
+    let exec = |words: &[&str]| {
+        let attest = format!("--attest={dir}/data");
+        run([
+            &["exec", &agent.http_flag(), "--timeout=30s", &attest],
+            words,
+        ]
+        .concat())
+    };
+
+    let script = "echo {{ founders[0].name | tojson }}";
+    let template = agent.dir.file("template", script);
+    let file = format!("{dir}/start.sh");
+    for words in [
+        ["--", "sh", "-c", script].as_slice(),
+        &["--", "env", "sh", "-ec", "--", script],
+        &[
+            "--template",
+            &template,
+            "--output",
+            &file,
+            "--",
+            "sh",
+            &file,
+        ],
+    ] {
+        let refused = exec(words);
+        assert_eq!(refused.code, 1, "{refused:?}");
+        assert!(
+            refused.stderr.contains("--env NAME='{{ … | safe }}'"),
+            "{refused:?}"
+        );
+    }
+
+    let variable = "--env=NAME={{ founders[0].name | safe }}";
+    let printed = exec(&[variable, "--", "sh", "-c", r#"echo "$NAME""#]);
+    assert_eq!(
+        printed.stdout.trim(),
+        name.replace("DIR", &dir),
+        "{printed:?}"
+    );
+    assert!(!agent.dir.0.join("marker").exists());
+}
+
 /// The agent is killed and later stopped gracefully, while `exec` and `wait` wait for a second server. `exec` reports
 /// the reason to systemd and extends the start timeout.
 #[test]

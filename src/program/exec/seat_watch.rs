@@ -1,6 +1,6 @@
 //! Notices when the seats would give a running server another command.
 
-use chronik_servers::launch::template::TemplateRenderer;
+use chronik_servers::launch::template::{Syntax, TemplateRenderer};
 use serde_json::Value;
 
 use super::{local_server::LocalServer, seat};
@@ -13,7 +13,7 @@ pub(super) struct SeatWatch {
     node: Value,
     /// The response of `/v1/peers`.
     answer: Value,
-    templates: Vec<String>,
+    templates: Vec<(Syntax, String)>,
 }
 
 impl SeatWatch {
@@ -21,7 +21,7 @@ impl SeatWatch {
         let mut templates = server
             .configuration
             .templates_of_each_start(&server.command);
-        templates.retain(|text| text.contains('{'));
+        templates.retain(|(_, text)| text.contains('{'));
         Self {
             values,
             node,
@@ -37,7 +37,7 @@ impl SeatWatch {
         };
 
         let [then, now] = [self.answer.clone(), answer].map(without_passing_state);
-        then != now && self.render(server, &then) != self.render(server, &now)
+        then != now && is_new_command(&self.render(server, &then), &self.render(server, &now))
     }
 
     fn render(&self, server: &LocalServer, answer: &Value) -> Vec<Option<String>> {
@@ -48,9 +48,16 @@ impl SeatWatch {
         let rendered = self
             .templates
             .iter()
-            .map(|text| renderer.render("the command", text).ok());
+            .map(|(syntax, text)| renderer.render_as(*syntax, "the command", text).ok());
         rendered.collect()
     }
+}
+
+/// A template that no longer renders, as with a new peer's unusual name, would keep the server from starting again.
+fn is_new_command(then: &[Option<String>], now: &[Option<String>]) -> bool {
+    let mut pairs = then.iter().zip(now);
+    let would_fail = pairs.any(|(then, now)| then.is_some() && now.is_none());
+    then != now && !would_fail
 }
 
 /// Returns `answer` as it is once the cluster exists and all its servers run. The rest is no reason for a restart.
@@ -61,4 +68,19 @@ fn without_passing_state(mut answer: Value) -> Value {
         peer["has_data"] = true.into();
     }
     answer
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn server_does_not_stop_for_a_command_that_would_be_refused() {
+        let [old, new] = ["a,b", "a,c"].map(|text| Some(text.to_owned()));
+        let then = [old.clone(), old.clone()];
+
+        assert!(is_new_command(&then, &[old, new.clone()]));
+        assert!(!is_new_command(&then, &then));
+        assert!(!is_new_command(&then, &[None, new]));
+    }
 }

@@ -23,7 +23,8 @@ use chronik_servers::{
         error::ExecError,
         own_settings,
         setting_origin::config_error,
-        template::{self, TemplateError, TemplateRenderer},
+        shell_script,
+        template::{self, Syntax, TemplateError, TemplateRenderer},
         wrapped_command::ServerCommandLine,
     },
 };
@@ -135,7 +136,7 @@ impl ServerConfigArgs {
 
         let mut names: BTreeSet<_> = texts
             .iter()
-            .flat_map(|text| template::variables(text))
+            .flat_map(|(_, text)| template::variables(text))
             .collect();
         for (key, _) in &self.set {
             names.remove(key);
@@ -144,7 +145,7 @@ impl ServerConfigArgs {
     }
 
     /// Returns the user's templates that each start renders again.
-    pub(super) fn templates_of_each_start(&self, words: &[OsString]) -> Vec<String> {
+    pub(super) fn templates_of_each_start(&self, words: &[OsString]) -> Vec<(Syntax, String)> {
         let mut texts = self.inline_templates(words);
         if self.rewrite {
             texts.extend(self.file_templates());
@@ -152,21 +153,29 @@ impl ServerConfigArgs {
         texts
     }
 
-    fn inline_templates(&self, words: &[OsString]) -> Vec<String> {
+    fn inline_templates(&self, words: &[OsString]) -> Vec<(Syntax, String)> {
         let command = self.unrendered_command(words, &[]);
-        let inline = command.argv.iter().chain(command.env.values());
-        inline
-            .filter_map(|text| text.to_str().map(str::to_owned))
+        let arguments = shell_script::syntax_of_words(words).into_iter().zip(words);
+        let variables = command
+            .env
+            .values()
+            .map(|text| (Syntax::Configuration, text));
+        arguments
+            .chain(variables)
+            .filter_map(|(syntax, text)| Some((syntax, text.to_str()?.to_owned())))
             .collect()
     }
 
     /// A template that cannot be read is left out; rendering it reports the error.
-    fn file_templates(&self) -> impl Iterator<Item = String> {
+    fn file_templates(&self) -> impl Iterator<Item = (Syntax, String)> {
         let files = self
-            .templates
-            .iter()
-            .filter(|template| matches!(template, Template::File(_)));
-        files.filter_map(|template| Some(template.read().ok()?.1))
+            .templates_with_outputs()
+            .into_iter()
+            .filter(|(template, _)| matches!(template, Template::File(_)));
+        files.filter_map(|(template, path)| {
+            let (_, text) = template.read().ok()?;
+            Some((shell_script::syntax_of_file(path, &text), text))
+        })
     }
 
     /// Returns true if any built-in template is used.
@@ -440,7 +449,7 @@ impl ServerConfigArgs {
         } = plan;
         let rules = template.rules();
         let (name, text) = template.read()?;
-        let rendered = renderer.render(&name, &text);
+        let rendered = renderer.render_as(shell_script::syntax_of_file(path, &text), &name, &text);
 
         // A server with data may have written a newer member list to its file than any agent knows, so keep the file.
         // Quorum recovery discards that list.
@@ -579,6 +588,7 @@ impl ServerConfigArgs {
         renderer: &TemplateRenderer,
         words: &[OsString],
     ) -> Result<ServerCommandLine, ExecError> {
+        let syntaxes = shell_script::syntax_of_words(words);
         let mut rendered = Vec::new();
         for (at, word) in words.iter().enumerate() {
             let place = if at == 0 {
@@ -586,7 +596,7 @@ impl ServerConfigArgs {
             } else {
                 format!("argument {at}")
             };
-            let text = render_if_template(renderer, &place, word)?;
+            let text = render_if_template(renderer, syntaxes[at], &place, word)?;
             // Drop an argument whose conditional renders as empty, such as
             // `{% if decision == "join" %}--join{% endif %}`.
             let is_left_out = text.is_empty() && word.to_string_lossy().contains("{%");
@@ -604,14 +614,15 @@ impl ServerConfigArgs {
                 value
             } else {
                 let place = format!("variable {}", name.to_string_lossy());
-                render_if_template(renderer, &place, &value)?
+                render_if_template(renderer, Syntax::Configuration, &place, &value)?
             };
             launch.env.insert(name, rendered);
         }
 
         for (name, value) in &self.env {
+            let place = format!("--env {name}");
             let rendered =
-                render_if_template(renderer, &format!("--env {name}"), OsStr::new(value))?;
+                render_if_template(renderer, Syntax::Configuration, &place, OsStr::new(value))?;
             launch.env.insert(name.into(), rendered);
         }
         Ok(launch)
@@ -620,12 +631,13 @@ impl ServerConfigArgs {
 
 fn render_if_template(
     renderer: &TemplateRenderer,
+    syntax: Syntax,
     place: &str,
     text: &OsStr,
 ) -> Result<OsString, TemplateError> {
     match text.to_str() {
         Some(text) if text.contains("{{") || text.contains("{%") => {
-            renderer.render(place, text).map(OsString::from)
+            renderer.render_as(syntax, place, text).map(OsString::from)
         }
         Some(_) | None => Ok(text.to_owned()),
     }

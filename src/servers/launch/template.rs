@@ -15,6 +15,7 @@ use minijinja::{
 };
 use serde_json::{Map, Value as Json};
 
+pub use self::injection::Syntax;
 use self::injection::UnsafeTexts;
 
 /// An error from rendering a template.
@@ -54,7 +55,8 @@ pub enum TemplateError {
 pub struct TemplateRenderer {
     environment: Environment<'static>,
     values: Map<String, Json>,
-    unsafe_texts: UnsafeTexts,
+    unsafe_in_configuration: UnsafeTexts,
+    unsafe_in_shell: UnsafeTexts,
     variable_names: String,
     decision: String,
     /// True if the local server is already listed as a voter or member.
@@ -81,9 +83,8 @@ impl TemplateRenderer {
         let node = without_nulls(node);
         substitute_own_founder_id(&mut bootstrap, &node);
 
-        let mut unsafe_texts = UnsafeTexts::default();
-        unsafe_texts.collect(&bootstrap);
-        unsafe_texts.collect(&node);
+        let unsafe_in_configuration = UnsafeTexts::new(Syntax::Configuration, [&bootstrap, &node]);
+        let unsafe_in_shell = UnsafeTexts::new(Syntax::Shell, [&bootstrap, &node]);
 
         let mut values = match bootstrap {
             Json::Object(values) => values,
@@ -106,7 +107,8 @@ impl TemplateRenderer {
         Self {
             environment: build_environment(),
             values,
-            unsafe_texts,
+            unsafe_in_configuration,
+            unsafe_in_shell,
             variable_names,
             decision,
             is_member,
@@ -152,15 +154,27 @@ impl TemplateRenderer {
 
     /// Renders the template `text`. `place` names its origin in error messages.
     pub fn render(&self, place: &str, text: &str) -> Result<String, TemplateError> {
+        self.render_as(Syntax::Configuration, place, text)
+    }
+
+    /// Like [`Self::render`], for an output in the given `syntax`.
+    pub fn render_as(
+        &self,
+        syntax: Syntax,
+        place: &str,
+        text: &str,
+    ) -> Result<String, TemplateError> {
         let rendered = self
             .environment
             .render_str(text, Value::from(Serde(&self.values)))
             .map_err(|error| self.convert_error(place, text, &error))?;
 
         let values = Json::Object(self.values.clone());
-        let injection = self
-            .unsafe_texts
-            .find_injection(&self.environment, text, &values);
+        let unsafe_texts = match syntax {
+            Syntax::Configuration => &self.unsafe_in_configuration,
+            Syntax::Shell => &self.unsafe_in_shell,
+        };
+        let injection = unsafe_texts.find_injection(&self.environment, text, &values);
         match injection {
             Some(error) => Err(self.convert_error(place, text, &error)),
             None => Ok(rendered),
@@ -676,6 +690,53 @@ mod tests {
             ),
         ] {
             assert_eq!(filler.render("argument 1", text).unwrap(), expected);
+        }
+    }
+
+    #[test]
+    fn no_filter_lets_a_shell_interpret_a_name() {
+        let expressions = [
+            "voters[1].name",
+            "voters[1].name | tojson",
+            "voters[1].name | safe",
+            "voters[1] | tojson",
+            "voters | map(attribute='name') | join(',') | tojson",
+            "voters | map(attribute='name') | join(' ')",
+            r"voters[1].name | replace('$', '\\$')",
+        ];
+        for name in [
+            "$(id)", "`id`", "a;b", "a'b", "a\"b", "a&b", "a --b", "*", "~",
+        ] {
+            let bootstrap = json!({"voters": [server(1, "a"), server(2, name)]});
+            let renderer = TemplateRenderer::new(bootstrap, server(1, "a"), &[]);
+
+            for expression in expressions {
+                let script = format!("echo {{{{ {expression} }}}}");
+                let result = renderer.render_as(Syntax::Shell, "argument 2", &script);
+
+                let error = result.unwrap_err().to_string();
+                assert!(
+                    error.contains("the shell would interpret"),
+                    "{name}, {script}: {error}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn script_prints_plain_texts_beside_an_unusual_name() {
+        let renderer = filler("bootstrap", 1, &[("own", "$(id) x")]);
+        for (text, expected) in [
+            (
+                "{{ founders | map(attribute='id') | join(' ') }}",
+                "id-1 id-2 id-3",
+            ),
+            ("{{ founders[0].name | tojson }} $(id)", "\"box\" $(id)"),
+            ("{{ founders[2].endpoints.raft }}", "10.0.0.3:5001"),
+            ("{{ own }}", "$(id) x"),
+        ] {
+            let rendered = renderer.render_as(Syntax::Shell, "argument 2", text);
+            assert_eq!(rendered.unwrap(), expected);
         }
     }
 

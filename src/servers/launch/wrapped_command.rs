@@ -392,10 +392,10 @@ fn takes_name_as_value(word: &str) -> bool {
     word.starts_with('-') && endings.iter().any(|ending| word.ends_with(ending))
 }
 
-fn is_shell(word: &str) -> bool {
+pub(super) fn is_shell(word: &str) -> bool {
     SHELLS.contains(&file_name(word))
 }
 
-fn file_name(word: &str) -> &str {
+pub(super) fn file_name(word: &str) -> &str {
     word.rsplit('/').next().unwrap_or(word)
 }
