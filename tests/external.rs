@@ -9,6 +9,7 @@ mod discovery_dns;
 mod disk_faults;
 mod hosts_file;
 mod known_issues;
+mod local_users;
 mod monitoring;
 mod openapi;
 mod proxies;

@@ -38,8 +38,8 @@ codes! {
         "Start that server";
     AgentDown = "agent_down", "A voter's agent is down, but its server is up",
         "Start the agent";
-    ApiUnrestricted = "api_unrestricted", "The agent runs as a systemd service, and any local user can make changes",
-        "Set `--http-token-file`";
+    ApiUnrestricted = "api_unrestricted", "The agent's systemd unit hides the host's users, so any of them can report for the server",
+        "Remove `PrivateUsers=` from the unit, or set `--http-token-file`";
     AutoScalingFailed = "auto_scaling_failed", "This agent cannot complete a lifecycle hook, read termination notices or exchange health with its Auto Scaling group",
         "If this persists, check the [hook's name and the instance's role](../how-to/autoscaling.md#use-your-own-group)";
     BackupConflict = "backup_conflict", "The backup store belongs to another cluster of this name, so this one is not backed up",

@@ -123,7 +123,7 @@ fn http_token(config: &Config) -> String {
                 path.display()
             )
         }
-        None => "none: any user on this host can make changes".to_owned(),
+        None => "none: changes need root or the agent's user".to_owned(),
     }
 }
 

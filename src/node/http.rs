@@ -39,7 +39,7 @@ use crate::handle::{Handle, live_config::LiveConfig};
 /// and removes socket files. Returns early only if a listener's task fails.
 ///
 /// If a token is configured, it is required for writes, and on exposed listeners also for reads other than the health
-/// probes.
+/// probes. Otherwise, the client's user decides whether it may write.
 pub async fn serve(
     listeners: Vec<Listener>,
     handle: Handle,

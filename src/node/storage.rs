@@ -14,6 +14,7 @@ pub(crate) mod outlived_voters;
 pub(crate) mod peer_ids;
 pub(crate) mod removal_record;
 pub(crate) mod server_settings;
+pub(crate) mod server_user;
 pub mod state_dir;
 pub(crate) mod succession_record;
 pub(crate) mod tag_records;

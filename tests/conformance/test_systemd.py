@@ -113,7 +113,9 @@ def test_dynamic_users_get_the_token_as_a_credential(package, new_cluster):
     host = host_with_tarball(cluster)
     host.write(CONFIG, 'server = "etcd"\nbootstrap-expect = 1\n')
     host.check("systemctl daemon-reload && systemctl start chronik-agent")
-    wait_for_status(host, "Restrict changes")
+    eventually(lambda: host.check("chronik-agent config reload"))
+    assert "user 65534 may not make this change" in host.run(f"{NOBODY} chronik-agent config reload").text
+    assert "api_unrestricted" not in host.problems()
     follow(host, "With the tarball")
     host.check("systemctl start etcd")
     cluster.wait_for_voters()

@@ -37,7 +37,7 @@ fn example_config_is_accepted() {
     let expected = format!(
         "cluster     chronik\nnode name   box\nrole        server\ngossip      127.0.0.1:0 over UDP and TCP\n\
          advertised  127.0.0.1:0 (the address that --bind names)\nhttp        http://127.0.0.1:7947\n\
-         http token  none: any user on this host can make changes\n\
+         http token  none: changes need root or the agent's user\n\
          state       {state}\nencryption  none: any host that can reach the gossip port can join\nprofile     lan\nbootstrap   once 3 servers are present\n\
          endpoints   raft=:5001, kafka=:9092, wal=:9291\ntags        none\n\
          server      chronik, queried at http://127.0.0.1:6092\n\

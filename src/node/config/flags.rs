@@ -523,7 +523,7 @@ pub const FLAGS: &[Flag] = &[
         arity: FlagArity::One("FILE"),
         help: "File containing the API token on one line. Write requests require the token; if --http is not a \
                loopback address, so do reads, except /livez and /readyz",
-        default: Some("none; any local user can make changes"),
+        default: Some("none; changes need root or the agent's user"),
         set: |flags, given| {
             given.store_optional(&mut flags.http_token_file, parse_value::file_name)
         },

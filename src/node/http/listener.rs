@@ -58,6 +58,19 @@ pub(super) struct ApiConnectionInfo {
     /// The connection's local IP address; `None` for a Unix socket.
     pub(super) local: Option<IpAddr>,
     pub(super) exposure: ListenerExposure,
+    pub(super) peer: ApiPeer,
+}
+
+/// What a connection reveals about its client.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum ApiPeer {
+    Tcp {
+        client: SocketAddr,
+        server: SocketAddr,
+    },
+    Unix {
+        uid: Option<u32>,
+    },
 }
 
 impl Listener {
@@ -78,17 +91,23 @@ impl Listener {
         let exposure = self.exposure();
         match &self.0 {
             ListenerSocket::Tcp { listener, .. } => {
-                let (stream, _) = listener.accept().await?;
+                let (stream, client) = listener.accept().await?;
                 stream.set_nodelay(true)?;
-                let local = Some(stream.local_addr()?.ip());
-                let info = ApiConnectionInfo { local, exposure };
+                let server = stream.local_addr()?;
+                let info = ApiConnectionInfo {
+                    local: Some(server.ip()),
+                    exposure,
+                    peer: ApiPeer::Tcp { client, server },
+                };
                 Ok((AcceptedApiStream::Tcp(stream), info))
             }
             ListenerSocket::Unix { listener, .. } => {
                 let (stream, _) = listener.accept().await?;
+                let uid = stream.peer_cred().ok().map(|client| client.uid());
                 let info = ApiConnectionInfo {
                     local: None,
                     exposure,
+                    peer: ApiPeer::Unix { uid },
                 };
                 Ok((AcceptedApiStream::Unix(stream), info))
             }

@@ -1,9 +1,11 @@
-//! Runs the API's middleware: host and token checks before each route, and accounting after it. These are plain
+//! Runs the API's middleware: host, token and user checks before each route, and accounting after it. These are plain
 //! function calls, because each router layer would clone and box all inner layers on every request.
 
 pub(crate) mod host_check;
+mod permission;
 pub(crate) mod request_metrics;
 pub(crate) mod token_check;
+mod user_check;
 
 use axum::{
     Router,
@@ -11,13 +13,17 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use chronik_os::clock::now;
-use hyper::{Request, StatusCode, service::Service as _};
+use hyper::{Method, Request, StatusCode, service::Service as _};
 use hyper_util::service::TowerToHyperService;
 use tokio::sync::Semaphore;
 
+use self::{
+    permission::{Change, Deployment},
+    user_check::UserCheck,
+};
 use super::{
-    endpoints::clone,
-    listener::{ApiConnectionInfo, ListenerExposure},
+    endpoints::{clone, local_server},
+    listener::{ApiConnectionInfo, ApiPeer, ListenerExposure},
     response::{problem::Problem, unread_memory_budget},
     routes,
     state::Api,
@@ -30,15 +36,26 @@ pub(super) struct ApiMiddleware {
     routes: TowerToHyperService<Router>,
     /// Limits the long polls on the `--metrics` listener, so that half of all remain for the local server.
     public_polls: Semaphore,
+    users: UserCheck,
+}
+
+/// The result of the host and token checks.
+enum Access {
+    Granted,
+    Refused(Response),
+    /// The request is a change, and the agent has no token.
+    DependsOnUser(Change),
 }
 
 impl ApiMiddleware {
     pub(super) fn new(api: Api) -> Self {
         let public_polls = Semaphore::new(api.shared.limits.long_polls.div_ceil(2));
+        let state_dir = api.shared.configuration.now().config.state_dir.clone();
         Self {
             routes: TowerToHyperService::new(routes::router(api.clone())),
             api,
             public_polls,
+            users: UserCheck::load(state_dir),
         }
     }
 
@@ -58,19 +75,51 @@ impl ApiMiddleware {
         // The `--metrics` listener checks neither host nor token. It serves only a few read-only paths.
         let response = if info.exposure == ListenerExposure::MetricsOnly {
             self.route_public(request).await.into_response()
-        } else if let Some(refusal) = self.check_access(&request, info) {
-            refusal
-        } else if let Some(problem) = clone::refusal(&self.api, &request) {
-            // The agent's state may be a copy. Until that is settled, paths below `/v1/bootstrap/` and `/v1/voters/`
-            // get 409.
-            problem.into_response()
         } else {
-            self.route(request).await
+            match self.check_access(&request, info) {
+                Access::Refused(response) => response,
+                Access::Granted => self.route_unless_copied(request).await,
+                Access::DependsOnUser(change) => {
+                    Box::pin(self.route_for_user(request, info.peer, change)).await
+                }
+            }
         };
 
         let latency = began.map(|began| began.elapsed());
         self.api.shared.requests.record(response.status(), latency);
         response
+    }
+
+    /// Routes a change if the client's user may make it, and remembers the user of the server's first report.
+    async fn route_for_user(
+        &self,
+        request: Request<Body>,
+        peer: ApiPeer,
+        change: Change,
+    ) -> Response {
+        let caller = self.users.identify(peer).await;
+        if let Err(refusal) = self.users.check(caller, change) {
+            let problem = self.users.explain(refusal, request.uri().path());
+            let repeated = local_server::answer_if_repeated(&self.api, request).await;
+            return repeated.unwrap_or_else(|| problem.into_response());
+        }
+
+        // A report that must wait gets status 503, but is recorded.
+        let response = self.route_unless_copied(request).await;
+        if !response.status().is_client_error()
+            && let Some(uid) = caller.as_server_user(change)
+        {
+            self.users.remember(uid).await;
+        }
+        response
+    }
+
+    /// While the agent's state may be a copy, paths below `/v1/bootstrap/` and `/v1/voters/` get 409.
+    async fn route_unless_copied(&self, request: Request<Body>) -> Response {
+        match clone::refusal(&self.api, &request) {
+            Some(problem) => problem.into_response(),
+            None => self.route(request).await,
+        }
     }
 
     async fn route(&self, request: Request<Body>) -> Response {
@@ -114,12 +163,11 @@ impl ApiMiddleware {
         }
     }
 
-    /// Returns the response that rejects the request, or `None` if it may proceed.
-    fn check_access(&self, request: &Request<Body>, info: ApiConnectionInfo) -> Option<Response> {
+    fn check_access(&self, request: &Request<Body>, info: ApiConnectionInfo) -> Access {
         let configuration = self.api.shared.configuration.now();
         let allowed_hosts = &configuration.config.http_allow_hosts;
         if let Err(problem) = host_check::check(request, info, allowed_hosts) {
-            return Some(problem.into_response());
+            return Access::Refused(problem.into_response());
         }
 
         // FleetLock is the protocol with which an OS updater asks to reboot. The lock is this host's turn to stop its
@@ -132,9 +180,28 @@ impl ApiMiddleware {
             let detail = "the lock is for the agent's own host, \
                           so each client must call its local agent on loopback";
             let problem = Problem::new(StatusCode::FORBIDDEN, detail);
-            return Some(problem.for_fleet_lock("invalid_request").into_response());
+            return Access::Refused(problem.for_fleet_lock("invalid_request").into_response());
         }
 
-        token_check::reject_if_unauthorized(request, info.exposure, configuration.token.as_ref())
+        let token = configuration.token.as_ref();
+        if let Some(refusal) = token_check::reject_if_unauthorized(request, info.exposure, token) {
+            return Access::Refused(refusal);
+        }
+
+        // A token replaces the check of the user, so that a proxy which runs as root cannot lend its rights.
+        let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
+        if is_read || token.is_some() {
+            return Access::Granted;
+        }
+
+        let deployment = Deployment {
+            has_driver: configuration.config.server.is_some(),
+            has_statefulset: configuration.config.statefulset.is_some(),
+        };
+        Access::DependsOnUser(Change::of(
+            request.method(),
+            request.uri().path(),
+            deployment,
+        ))
     }
 }

@@ -56,7 +56,8 @@ pub(super) const SUCCESSION: StateFile =
 pub(super) const VOTER_HOSTS: StateFile =
     file("voter-hosts.json", Pretty(1), Ignore, MoveAside, Fail);
 pub(super) const EJECTED: StateFile = file("ejected.json", Pretty(1), Ignore, Keep, UseReserve);
-const ALL: [StateFile; 20] = [
+pub(super) const SERVER_USER: StateFile = file("server-user.json", Compact(1), Ignore, Keep, Fail);
+const ALL: [StateFile; 21] = [
     NODE,
     PEERS,
     PEER_IDS,
@@ -77,6 +78,7 @@ const ALL: [StateFile; 20] = [
     SUCCESSION,
     VOTER_HOSTS,
     EJECTED,
+    SERVER_USER,
 ];
 
 /// One file of the state directory, with the rules for reading and writing it.

@@ -131,8 +131,11 @@ pub(super) async fn founders(
             .post::<OverrideResponse>("/v1/bootstrap/override", &request)
             .await;
         if let Err(error) = result {
+            // The server's user may not send an override.
             return Err(Refused.because(format!(
-                "cannot add the initial members' endpoints: {error}"
+                "cannot add the initial members' endpoints with \
+                 `chronik-agent bootstrap override --founders {}`: {error}",
+                request.founders.join(",")
             )));
         }
     }

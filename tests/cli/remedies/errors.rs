@@ -113,6 +113,10 @@ fn coverage_table() -> Vec<(&'static str, MessageCoverage)> {
             Informational,
         ),
         (
+            "`chronik-agent bootstrap override --founders {}`: {error}",
+            Test("root_adds_the_endpoints_that_the_servers_user_may_not"),
+        ),
+        (
             "`chronik-agent bootstrap override --founders {}`; without a gossip key",
             Test("servers_that_are_added_later_bootstrap_as_status_says"),
         ),

@@ -6,8 +6,8 @@ use std::{fmt::Display, str::FromStr, sync::Arc};
 
 use axum::{
     body::Body,
-    extract::State,
-    http::{HeaderMap, StatusCode, Uri},
+    extract::{Request, State},
+    http::{HeaderMap, Method, StatusCode, Uri},
     response::Response,
 };
 use bytes::Bytes;
@@ -28,7 +28,12 @@ use crate::{
     api::bootstrap as schema,
     http::{
         request::{body::read_json, query::Query},
-        response::{IndexedResponse, cache::ApiResponseCache, json::json, problem::Problem},
+        response::{
+            IndexedResponse,
+            cache::ApiResponseCache,
+            json::{json, ok_response},
+            problem::Problem,
+        },
         state::Api,
     },
     snapshot::Snapshot,
@@ -136,6 +141,29 @@ pub(crate) async fn handle_report(
     };
     let response = to_api_bootstrap(&bootstrap, &api.handle.snapshot());
     Ok((response, (!origin.is_launcher).then_some(server_id)))
+}
+
+/// Answers a plain report of data that the agent already has, and records nothing. That is no change, so it is open to
+/// a server whose start script has made the first report as another user. Returns `None` for any other request.
+pub(crate) async fn answer_if_repeated(api: &Api, request: Request) -> Option<Response> {
+    let (head, body) = request.into_parts();
+    if head.method != Method::PUT || head.uri != "/v1/server" {
+        return None;
+    }
+
+    let report: serde_json::Value = read_json(&head.headers, body, SERVER_BODY_HINT)
+        .await
+        .ok()?;
+    let snapshot = api.handle.snapshot();
+    let last = &snapshot.founding.server.as_ref()?.report;
+    let has_data = last.has_state && last.cluster_id.is_some();
+    if !has_data || report != serde_json::json!({"has_state": true}) {
+        return None;
+    }
+    Some(ok_response(cached_body(
+        &api.shared.response_cache,
+        &snapshot,
+    )))
 }
 
 /// What a request says about a report, besides the report itself.

@@ -70,7 +70,7 @@ fn is_browser_opening_page(request: &Request) -> bool {
         && accepted.is_some_and(|types| types.contains("text/html"))
 }
 
-/// Returns true if the request carries the token. If no token is configured, all local clients are authorised;
+/// Returns true if the request carries the token. If no token is configured, local clients pass on to `user_check`;
 /// configuration validation rejects an exposed address without a token.
 fn has_token(request: &Request, token: Option<&Token>, exposure: ListenerExposure) -> bool {
     let Some(token) = token else {

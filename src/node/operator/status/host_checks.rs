@@ -1,15 +1,14 @@
 //! Checks this host's settings and free space for the status. That takes file I/O, which the event loop must not wait for.
 
-use std::{fs::File, path::Path, time::Duration};
+use std::{path::Path, time::Duration};
 
-use chronik_os::{clock::now, systemd};
+use chronik_os::{clock::now, socket_owner, systemd};
 use chronik_rules::status::{Code, Problem};
 
 use crate::{
     config::{Config, HttpAddr},
     handle::{Handle, live_config::LiveConfig},
     storage::{
-        api_token::SYSTEM_FILE,
         disk_space::{OldCopies, VolumeSpace},
         volume_record,
     },
@@ -185,8 +184,8 @@ fn old_data_note(me: &str, copies: &OldCopies) -> Option<Problem> {
     Some(Problem::note(Code::OldDataKept, Some(me), message).with_fix(fix))
 }
 
-/// Returns a note if the agent is a system service that takes orders from every user. A pod has no other users, and an
-/// agent that was started by hand is usually an experiment.
+/// Returns a note if the agent is a system service that cannot tell the server's user from the others. An agent that
+/// was started by hand is usually an experiment.
 fn unrestricted_api(config: &Config) -> Option<Problem> {
     // A Unix socket is protected by its file mode.
     let is_open = config.http_token_file.is_none()
@@ -194,20 +193,15 @@ fn unrestricted_api(config: &Config) -> Option<Problem> {
             .http
             .iter()
             .any(|addr| matches!(addr, HttpAddr::Tcp(_)));
-    if !is_open || !systemd::manages_state_dir(&config.state_dir) {
+    let is_service = systemd::manages_state_dir(&config.state_dir);
+    if !is_open || !is_service || !socket_owner::are_users_hidden() {
         return None;
     }
 
-    // If the agent can already read a token file, only the setting is missing.
-    let fix = if File::open(SYSTEM_FILE).is_ok() {
-        format!(
-            "add `http-token-file = \"{SYSTEM_FILE}\"` at the top of \
-             /etc/chronik-agent.toml, and run `systemctl reload chronik-agent`"
-        )
-    } else {
-        "create an API token, as under \"Restrict changes\" in install.md".to_owned()
-    };
-    let message = "any user on this host can change the cluster through the agent's API";
+    let message = "the agent's user namespace hides this host's users, so any of them can report \
+                   for a server that has its own user";
+    let fix = "remove `PrivateUsers=` from the agent's unit, or create an API token, as under \
+               \"Restrict changes\" in install.md";
     let me = Some(config.node_name.as_str());
     Some(Problem::note(Code::ApiUnrestricted, me, message).with_fix(fix))
 }

@@ -1,0 +1,107 @@
+//! Finds out which user asks for a change, and remembers the server's user. `permission` has the rules.
+
+use std::path::PathBuf;
+
+use axum::http::StatusCode;
+use chronik_os::socket_owner::{self, OVERFLOW_UID};
+use tokio::{sync::OnceCell, task::spawn_blocking};
+
+use super::permission::{Caller, Change, Refusal, User};
+use crate::{
+    api::maintenance::FLEET_LOCK_PATHS,
+    http::{listener::ApiPeer, response::problem::Problem},
+    storage::server_user,
+};
+
+pub(super) struct UserCheck {
+    state_dir: PathBuf,
+    agent_user: u32,
+    are_users_hidden: bool,
+    server_user: OnceCell<u32>,
+    /// Set once the state directory has `server_user`.
+    stored: OnceCell<()>,
+}
+
+impl UserCheck {
+    pub(super) fn load(state_dir: PathBuf) -> Self {
+        let server_user = server_user::load(&state_dir);
+        Self {
+            state_dir,
+            agent_user: rustix::process::geteuid().as_raw(),
+            are_users_hidden: socket_owner::are_users_hidden(),
+            server_user: OnceCell::new_with(server_user),
+            stored: OnceCell::new_with(server_user.map(|_| ())),
+        }
+    }
+
+    pub(super) async fn identify(&self, peer: ApiPeer) -> Caller {
+        let uid = match peer {
+            ApiPeer::Tcp { client, server } => socket_owner::find(client, server).await,
+            ApiPeer::Unix { uid } => uid,
+        };
+        let user = match uid {
+            Some(OVERFLOW_UID) if self.are_users_hidden => User::Hidden,
+            Some(uid) => User::Id(uid),
+            None => User::Unknown,
+        };
+
+        // Only root, the agent's user and its group can open the socket. Containers get that group on purpose.
+        let is_operator =
+            matches!(peer, ApiPeer::Unix { .. }) || uid == Some(0) || uid == Some(self.agent_user);
+        Caller { user, is_operator }
+    }
+
+    pub(super) fn check(&self, caller: Caller, change: Change) -> Result<(), Refusal> {
+        caller.check(change, self.server_user.get().copied())
+    }
+
+    /// Makes `uid` the server's user, unless it has one. After a failed write, the next report tries again.
+    pub(super) async fn remember(&self, uid: u32) {
+        let is_first = self.server_user.set(uid).is_ok();
+        let Some(&uid) = self.server_user.get() else {
+            return;
+        };
+
+        let store = async || {
+            let state_dir = self.state_dir.clone();
+            spawn_blocking(move || server_user::save(&state_dir, uid)).await?
+        };
+        if let Err(error) = self.stored.get_or_try_init(store).await
+            && is_first
+        {
+            tracing::warn!(%error, "cannot store the server's user: make --state-dir writable");
+        }
+    }
+
+    pub(super) fn explain(&self, refusal: Refusal, path: &str) -> Problem {
+        let detail = refusal.explain(&server_user::path(&self.state_dir));
+        let problem = Problem::new(StatusCode::FORBIDDEN, detail);
+
+        if FLEET_LOCK_PATHS.contains(&path) {
+            problem.for_fleet_lock("unauthorized")
+        } else {
+            problem
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn first_user_is_kept_and_stored_once_the_disk_allows() {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = temp.path().join("missing");
+        let users = UserCheck::load(dir.clone());
+
+        users.remember(1001).await;
+        assert_eq!(users.server_user.get(), Some(&1001));
+
+        fs::create_dir(&dir).unwrap();
+        users.remember(0).await;
+        assert_eq!(UserCheck::load(dir).server_user.get(), Some(&1001));
+    }
+}
