@@ -50,11 +50,13 @@ pub(crate) mod nats {
             names: &["nats"],
             port: 4222,
         },
-        DefaultEndpoint {
-            names: &["nats-route"],
-            port: 6222,
-        },
+        ROUTE,
     ];
+
+    pub(crate) const ROUTE: DefaultEndpoint = DefaultEndpoint {
+        names: &["nats-route"],
+        port: 6222,
+    };
 }
 
 pub(crate) mod rabbitmq {

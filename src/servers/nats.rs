@@ -2,6 +2,7 @@
 //!
 //! A server joins the meta group by starting, so removal is the only membership change that the driver makes.
 
+mod authentication;
 mod config_parser;
 mod connection;
 pub(super) mod descriptor;
@@ -47,7 +48,7 @@ use super::{
     driver::{
         CHANGE_TIMEOUT, DataError, Driver, Fault, Identity, MemberChange, SERVER_POLL_TIMEOUT,
         ServerChangeFuture, ServerDataDirs, ServerMember, ServerPollFuture, ServerPollResult,
-        ServerRequestError,
+        ServerRequestError, StartBlockerFuture,
     },
     health_check_results::MemberHealth,
     kind::Kind,
@@ -103,12 +104,16 @@ impl Nats {
             let result = timeout(within, operation)
                 .await
                 .unwrap_or(Err(Fault::Silent(within)));
-            result.map_err(|fault| ServerRequestError {
-                place: self.place(),
-                path: String::new(),
-                fault,
-            })
+            result.map_err(|fault| self.error(fault))
         })
+    }
+
+    fn error(&self, fault: Fault) -> ServerRequestError {
+        ServerRequestError {
+            place: self.place(),
+            path: String::new(),
+            fault,
+        }
     }
 
     async fn connect(&self) -> Result<Connection, Fault> {
@@ -333,6 +338,22 @@ impl Driver for Nats {
             let (id, _) = heading.split_once(", written by chronik-agent")?;
             id.parse().ok()
         })
+    }
+
+    fn values(&self) -> Result<Vec<(&'static str, String)>, ServerRequestError> {
+        let password = self.dialer.password().map_err(|fault| self.error(fault))?;
+        Ok(password
+            .map(authentication::template_values)
+            .unwrap_or_default())
+    }
+
+    fn lacks<'a>(&'a self, others: &'a [Endpoints], _: u64) -> StartBlockerFuture<'a> {
+        let has_secret = self.dialer.files.secret.is_some();
+        Box::pin(authentication::mismatch(
+            &self.dialer.url,
+            has_secret,
+            others,
+        ))
     }
 
     fn running_settings<'a>(&'a self, _: &'a ServerPollResult) -> SettingsFuture<'a> {

@@ -5,6 +5,7 @@ mod client;
 pub(super) mod descriptor;
 mod empty_replica;
 mod merge_user_config;
+mod password_check;
 mod planned_failover;
 mod removal;
 mod replication_check;
@@ -585,6 +586,10 @@ impl Driver for Redis {
                 .map(drop)
                 .map_err(|error| error.to_string())
         })
+    }
+
+    fn lacks<'a>(&'a self, others: &'a [Endpoints], _: u64) -> StartBlockerFuture<'a> {
+        Box::pin(password_check::blocker(&self.server, others))
     }
 
     fn restart_blocker<'a>(

@@ -100,6 +100,8 @@ ENDPOINTS = {
 def add_host(cluster):
     host = cluster.add_host()
     host.edit("agent", "--bootstrap-expect 3", "--join-only")
+    if cluster.name == "nats":
+        cluster.kind.remove_password(host)
     host.plain_agent, host.plain_server = host.commands["agent"], host.commands["server"]
     if cluster.name in ENDPOINTS:
         host.commands["agent"] += " --endpoint " + ENDPOINTS[cluster.name][0].format(host=host)

@@ -1,14 +1,17 @@
 """Regression cases for the NATS driver."""
 
+import json
 import signal
 import time
 
 import pytest
 from hosts import consistently, eventually
+from kinds.nats import connect
 
 NIGHTLY = pytest.mark.nightly
 ALL_VERSIONS = ["current", pytest.param("trixie", marks=NIGHTLY), pytest.param("system", marks=NIGHTLY)]
 CONFIG = "/etc/nats/nats.conf"
+SECRET = " --server-secret-file /etc/chronik-agent/secret"
 
 
 def members(host):
@@ -29,6 +32,60 @@ def wait_for_pending(host, text):
 
     eventually(check)
     assert not host.votes()
+
+
+@pytest.mark.parametrize("version", ALL_VERSIONS)
+def test_new_cluster_needs_a_password_and_syncs(new_cluster, version):
+    cluster = new_cluster("nats", version)
+    cluster.kind.secret = 'it\'s $a "p\\x41ss" #<ü>@\\'
+    first, *_ = hosts = [cluster.add_host() for _ in range(3)]
+    first.edit("agent", SECRET, "")
+    for host in hosts:
+        host.commands["server"] += " --http_port 8222"
+        host.start("agent")
+    refusal = first.run(first.commands["server"])
+    assert refusal.returncode == 64 and "--server-secret-file" in refusal.stderr, refusal.text
+
+    first.stop("agent")
+    first.commands["agent"] += SECRET
+    cluster.bootstrap()
+    cluster.start_writer().verify()
+    for host in hosts:
+        with pytest.raises(AssertionError, match="Authorization Violation"), connect(host.ip) as request:
+            request("$JS.API.STREAM.NAMES")
+        assert '"auth_required":true' in host.check("head -n1 </dev/tcp/127.0.0.1/6222")
+        config = json.loads(host.check("curl -sSf http://127.0.0.1:8222/jsz"))["config"]
+        assert config.get("sync_always", False) == (version != "system"), config
+
+    first.destroy()
+    new = cluster.add_host()
+    new.edit("agent", SECRET, "")
+    eventually(lambda: "the NATS cluster has a password" in new.start().log("server"))
+
+
+def test_cluster_without_a_password_keeps_its_clients(new_cluster):
+    cluster = new_cluster("nats")
+    first, second, _ = hosts = [cluster.add_host() for _ in range(3)]
+    for host in hosts:
+        cluster.kind.remove_password(host)
+        host.edit("server", " -- ", " --set authentication=own -- ")
+    cluster.bootstrap()
+    writer = cluster.start_writer()
+
+    first.stop()
+    first.commands["agent"] += SECRET
+    first.edit("server", "--set authentication=own", "")
+    first.start()
+    cluster.wait_for_voters()
+
+    second.destroy()
+    new = cluster.add_host().start()
+    eventually(lambda: "created without a password" in new.log("server"))
+    new.stop()
+    cluster.kind.remove_password(new)
+    new.start()
+    cluster.wait_for_voters()
+    writer.verify()
 
 
 def test_killed_leader_is_replaced(new_cluster):
@@ -132,7 +189,7 @@ def test_stalled_consumer_replica_is_reported(new_cluster):
 
     stalled = eventually(stall_replica)
     for host in hosts:
-        wait_for_pending(host, f"consumer C of stream S in account $G has 2 of 3 replicas; server {stalled} is behind")
+        wait_for_pending(host, f"consumer C of stream S in account APP has 2 of 3 replicas; server {stalled} is behind")
     leader = by_name[consumer()["leader"]]
     removal = leader.run(f"chronik-agent voters remove {leader.name} --yes --timeout 5s")
     assert not removal.ok and "consumer C" in removal.text, removal.text
@@ -184,7 +241,7 @@ def test_removal_waits_for_replicas(new_cluster):
 def test_replica_left_on_a_removed_server_is_reported(new_cluster):
     cluster = new_cluster("nats", "trixie", secure=True)
     for host in [cluster.add_host() for _ in range(3)]:
-        admin = '$CHRONIK_AGENT_USER }, { user: admin, password: "change-me" }'
+        admin = "$CHRONIK_AGENT_USER }, { user: admin, password: $NATS_APP_PASSWORD }"
         host.write(CONFIG, host.path(CONFIG).read_text().replace("$CHRONIK_AGENT_USER }", admin))
     cluster.bootstrap()
     nats, writer, leader = cluster.kind, cluster.start_writer(), cluster.leader()
@@ -255,6 +312,7 @@ def test_tls_on_one_side(new_cluster, side):
     for host in [cluster.add_host() for _ in range(3)]:
         if side == "clients":
             host.edit("server", "--set cluster_include=routes.conf", "")
+            host.commands["agent"] += SECRET
         else:
             config = host.path(CONFIG).read_text()
             host.write(CONFIG, config[: config.index("tls {")] + config[config.index("accounts {") :])

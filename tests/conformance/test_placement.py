@@ -31,15 +31,18 @@ def restart_agents(hosts):
     [
         pytest.param(version, listing, marks=[] if (version, listing) == ("current", "imported") else NIGHTLY)
         for version in ("current", "trixie", "system")
-        for listing in ("anonymous", "imported", "watched")
+        for listing in ("anonymous", "password", "imported", "watched")
         if (version, listing) != ("system", "imported")
     ],
 )
 def test_nats_host_with_the_only_copy_stays(new_cluster, version, listing):
-    cluster = new_cluster("nats", version, secure=listing != "anonymous")
+    cluster = new_cluster("nats", version, secure=listing in ("imported", "watched"))
     for host in [cluster.add_host() for _ in range(3)]:
         if listing == "watched":
             cluster.kind.remove_import(host)
+        elif listing == "anonymous":
+            cluster.kind.remove_password(host)
+            host.edit("server", " -- ", " --set authentication=own -- ")
     hosts = cluster.bootstrap()
     spare = cluster.add_spare()
     owner = cluster.kind.write_unreplicated(len(NUMBERS))

@@ -14,6 +14,44 @@ from kinds.redis import PASSWORD, SENTINEL, Server
 VERSIONS = ["current", *(pytest.param(name, marks=pytest.mark.nightly) for name in ("valkey", "system"))]
 TLS_FLAGS = " --server-ca-file /etc/redis/tls/ca.pem"
 CLIENT_FLAGS = " --server-cert-file /etc/redis/tls/host.pem --server-key-file /etc/redis/tls/host.key"
+SECRET = " --server-secret-file /etc/chronik-agent/secret"
+
+
+@pytest.mark.parametrize("version", VERSIONS)
+def test_new_cluster_needs_a_password_and_syncs(new_cluster, version):
+    cluster = new_cluster("redis", version)
+    first, *_ = hosts = [cluster.add_host() for _ in range(3)]
+    first.edit("agent", SECRET, "")
+    for host in hosts:
+        host.start("agent")
+    refusal = first.run(first.commands["server"])
+    assert refusal.returncode == 64 and "--server-secret-file" in refusal.stderr, refusal.text
+
+    first.stop("agent")
+    first.commands["agent"] += SECRET
+    for host in cluster.bootstrap():
+        assert cluster.kind.call(host, "CONFIG", "GET", "appendfsync") == ["appendfsync", "always"]
+
+    first.destroy()
+    new = cluster.add_host()
+    new.edit("agent", SECRET, "")
+    eventually(lambda: "has a password; restart the agent" in new.start().log("server"))
+
+
+def test_replacement_joins_a_cluster_without_a_password(new_cluster):
+    cluster = new_cluster("redis")
+    cluster.kind.has_password = False
+    for host in [cluster.add_host() for _ in range(3)]:
+        host.edit("agent", SECRET, "")
+        host.edit("server", " -- ", " --set authentication=own -- ")
+    cluster.bootstrap()
+    writer = cluster.start_writer()
+    cluster.leader().destroy()
+    new = cluster.add_host()
+    new.edit("agent", SECRET, "")
+    new.start()
+    cluster.wait_for_voters()
+    writer.verify()
 
 
 @pytest.mark.parametrize("version", VERSIONS)

@@ -93,6 +93,7 @@ def test_other_server_gets_the_token(package, new_cluster):
     on_each(hosts, lambda host: (install(host, package), start_agent(host, "nats")))
     on_each(hosts, lambda host: host.check("apt install nats-server"))
     wait_for_status(hosts[0], "initial members are agreed", "local server: ")
+    on_each(hosts, lambda host: host.check(f"echo {cluster.kind.secret} >secret"))
     on_each(hosts, lambda host: follow(host, "## Other servers"))
     cluster.wait_for_voters()
     assert_restricted(hosts[0])

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, ffi::OsString, process::Command};
 use chronik_core::node::Endpoints;
 use chronik_core::succession::DataIdentity;
 use chronik_node::api::bootstrap::{
-    BootstrapResponse, DecisionName, Founder, ReasonWithCause, ServerRequest,
+    AddressedVoter, BootstrapResponse, DecisionName, Founder, ReasonWithCause, ServerRequest,
 };
 use chronik_rules::launch::{Permission, without_agent::Assessment};
 use chronik_servers::{
@@ -212,10 +212,15 @@ impl Decision {
         let Some(members) = response.members.as_ref().or(response.voters.as_ref()) else {
             return Vec::new();
         };
-        members
-            .iter()
-            .map(|member| member.endpoints.clone())
-            .collect()
+        // The server's member list has one endpoint for each member. The list of voters has the others.
+        let all_endpoints = |member: &AddressedVoter| {
+            let mut voters = response.voters.iter().flatten();
+            let voter = voters.find(|voter| voter.id.is_some() && voter.id == member.id);
+            let mut endpoints = voter.unwrap_or(member).endpoints.clone();
+            endpoints.extend(member.endpoints.clone());
+            endpoints
+        };
+        members.iter().map(all_endpoints).collect()
     }
 
     /// Returns the endpoints of all voters and of the local server, keyed by member number, such as ZooKeeper's `myid`.

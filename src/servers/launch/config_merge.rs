@@ -72,6 +72,13 @@ impl ConfigMergeContext<'_> {
         )?)
     }
 
+    /// Returns true if the server founds a cluster, and the user has not waived the check of its authentication.
+    pub(crate) fn needs_authentication(&self) -> Result<bool, ExecError> {
+        let is_founding = !self.has_data && self.evaluate("decision")? == "bootstrap";
+        let is_waived = self.evaluate("authentication | default")? == "own";
+        Ok(is_founding && !is_waived)
+    }
+
     pub(crate) fn check_data_dir(&self, setting: &Setting) -> Result<(), ExecError> {
         let Some(reported_dir) = self.reported_dir else {
             return Ok(());

@@ -568,9 +568,9 @@ mod tests {
         for line in [
             "server_name: \"box-1\"",
             "listen: \"0.0.0.0:4222\"",
-            "jetstream { store_dir: \"/data\" }",
+            "jetstream {\n  store_dir: \"/data\"",
             "CHRONIK_AGENT_USER: \"UABC\"",
-            "accounts { $SYS { users: [ { nkey: $CHRONIK_AGENT_USER } ] } }",
+            "accounts {\n  \"$SYS\": { users: [ { nkey: $CHRONIK_AGENT_USER } ] }\n}",
             "  name: \"c1\"",
             "    \"nats://10.0.0.1:6222\"\n    \"nats://10.0.0.2:6222\"\n  ]",
         ] {

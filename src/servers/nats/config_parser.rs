@@ -37,6 +37,16 @@ impl NatsConfigOutline {
         keys.iter().find_map(|key| self.settings.get(*key)).cloned()
     }
 
+    /// Returns the number of keys directly inside the block `key`.
+    pub(super) fn count_keys_in(&self, key: &str) -> usize {
+        let prefix = format!("{key}.");
+        self.settings
+            .keys()
+            .filter_map(|key| key.strip_prefix(&prefix))
+            .filter(|inner_key| !inner_key.contains('.'))
+            .count()
+    }
+
     /// Adds the settings of a file, with `prefix` before each key.
     fn include(
         &mut self,

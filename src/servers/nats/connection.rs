@@ -59,6 +59,31 @@ impl Connection {
     pub(super) async fn open(dialer: &Dialer, user: Option<&User>) -> Result<Self, Fault> {
         let (lines, info) = dialer.dial(REQUEST_TIMEOUT).await?;
 
+        let mut credentials = Vec::new();
+        if let Some(user) = user
+            && let Some(nonce) = &info.nonce
+        {
+            credentials = vec![("nkey", user.name()), ("sig", user.sign(nonce))];
+        }
+        Self::log_in(lines, info, credentials).await
+    }
+
+    /// Connects, and authenticates with a password.
+    pub(super) async fn open_as(
+        dialer: &Dialer,
+        user: &str,
+        password: String,
+    ) -> Result<Self, Fault> {
+        let (lines, info) = dialer.dial(REQUEST_TIMEOUT).await?;
+        let credentials = vec![("user", user.to_owned()), ("pass", password)];
+        Self::log_in(lines, info, credentials).await
+    }
+
+    async fn log_in(
+        lines: LineConnection,
+        info: ServerInfo,
+        credentials: Vec<(&str, String)>,
+    ) -> Result<Self, Fault> {
         let mut options = json!({
             "verbose": false,
             "pedantic": false,
@@ -69,11 +94,8 @@ impl Connection {
             "headers": true,
             "no_responders": true,
         });
-        if let Some(user) = user
-            && let Some(nonce) = &info.nonce
-        {
-            options["nkey"] = user.name().into();
-            options["sig"] = user.sign(nonce).into();
+        for (key, value) in credentials {
+            options[key] = value.into();
         }
 
         let inbox = format!("_INBOX.chronik-agent.{}-{}", info.server_id, info.client_id);

@@ -38,5 +38,6 @@ const TEMPLATE: BuiltInTemplate = BuiltInTemplate {
     },
     configure: merge_user_config::configure,
     is_always_rewritten: true,
-    ..BuiltInTemplate::new("nats", include_str!("templates/nats.conf"))
+    holds_secret: true,
+    ..BuiltInTemplate::new("nats", merge_user_config::TEMPLATE)
 };

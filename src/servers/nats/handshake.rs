@@ -13,6 +13,7 @@ use serde::Deserialize;
 use tokio::time::{sleep, timeout};
 
 use crate::{
+    admin_credential,
     client::{line_protocol::LineConnection, tls::TlsFiles, url::Url},
     driver::Fault,
 };
@@ -45,7 +46,7 @@ pub(super) struct ServerInfo {
 #[derive(Debug)]
 pub(super) struct Dialer {
     pub(super) url: Url,
-    files: TlsFiles,
+    pub(super) files: TlsFiles,
     /// True if the server expects the TLS handshake before `INFO`. This is remembered because the server logs an error
     /// for each attempt in the wrong order.
     is_tls_first: AtomicBool,
@@ -58,6 +59,12 @@ impl Dialer {
             files,
             is_tls_first: AtomicBool::new(false),
         }
+    }
+
+    /// Reads `--server-secret-file`, if it is set.
+    pub(super) fn password(&self) -> Result<Option<String>, Fault> {
+        let path = self.files.secret.as_deref();
+        path.map(admin_credential::read).transpose()
     }
 
     /// Connects, reads the server's `INFO`, and sets up TLS in the order that the server expects.

@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::config_parser::NatsConfigOutline;
+use super::{authentication, config_parser::NatsConfigOutline};
 use crate::{
     launch::{
         config_file::{RenderedConfigFile, read_previous},
@@ -13,6 +13,8 @@ use crate::{
     },
     running_settings::{FILE_COMMENT, SERVER_NAME},
 };
+
+pub(super) const TEMPLATE: &str = include_str!("templates/nats.conf");
 
 const STORE_DIR_KEYS: &[&str] = &[
     "jetstream.store_dir",
@@ -24,6 +26,10 @@ const STORE_DIR_KEYS: &[&str] = &[
 
 /// Makes NATS read the generated file, followed by the user's configuration file if there is one.
 pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), ExecError> {
+    if context.has_data {
+        keep_earlier_settings(context)?;
+    }
+
     let generated = NatsConfigOutline::parse(context, &[context.path])?;
     let Some(config_flag) = context.launch.flag(&["c", "config"]) else {
         check(context, &generated, &generated)?;
@@ -70,6 +76,37 @@ pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), Exec
     context
         .files
         .push(RenderedConfigFile::private(merged, text));
+    Ok(())
+}
+
+/// Renders the file of a server with data again, without a password or `sync_interval` that it has not had before.
+/// Streams cannot move to the password's account, and a server with another route password would be cut off.
+fn keep_earlier_settings(context: &mut ConfigMergeContext<'_>) -> Result<(), ExecError> {
+    let previous = read_previous(context.path);
+    // The file may have been outside the data directory, on a host that has been replaced.
+    if previous.is_empty() && !context.renderer.is_adopted() {
+        return Ok(());
+    }
+
+    let had_password = previous.contains(authentication::AGENT_USER);
+    let has_password = context.text.contains(authentication::AGENT_USER);
+    if had_password && !has_password {
+        let cause = format!(
+            "{} has a password, but the agent has none",
+            context.path.display()
+        );
+        return Err(config_error(cause, "give the agent --server-secret-file"));
+    }
+    if has_password && !had_password {
+        let note = "this NATS server's data was created without a password, so \
+                    --server-secret-file has no effect";
+        context.notes.push(note.to_owned());
+    }
+
+    let mut renderer = context.renderer.clone();
+    renderer.set("uses_password", had_password.into());
+    renderer.set("syncs", previous.contains("sync_interval").into());
+    context.text = renderer.render("nats", TEMPLATE)?;
     Ok(())
 }
 
@@ -226,7 +263,8 @@ fn check(
     }
 
     check_ports(context, config)?;
-    check_client_host(context, config)
+    check_client_host(context, config)?;
+    authentication::require(context, config)
 }
 
 /// Fails if `routes` is a flag that names none of the servers in the generated file.

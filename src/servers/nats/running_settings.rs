@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 
 use super::connection::{Connection, Reply};
 use crate::{
+    default_endpoints::nats::ROUTE,
     driver::Fault,
-    kind::Kind,
     running_settings::{RunningSettings, SERVER_NAME, check_port},
 };
 
@@ -84,8 +84,7 @@ pub(super) async fn check(
     let Some(port) = port.and_then(|port| port.try_into().ok()) else {
         return Ok(());
     };
-    let route_endpoint = &Kind::Nats.properties().endpoints[1];
-    check_port(route_endpoint, own, port)
+    check_port(&ROUTE, own, port)
 }
 
 async fn request(server: &mut Connection, report: &str, options: Value) -> Result<Value, Fault> {

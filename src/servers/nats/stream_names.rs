@@ -9,6 +9,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::{
+    authentication::{AGENT_USER, CLIENT_ACCOUNT},
     connection::{Connection, Message, REQUEST_TIMEOUT},
     handshake::Dialer,
     replication_check::AssetName,
@@ -33,11 +34,34 @@ const MAX_FAILURES: u8 = 12;
 
 /// Asks the meta leader for the streams of one account.
 ///
-/// `system` is a connection in the system account. The names arrive in pages, and the call fails if a page adds nothing
-/// before the total is reached.
+/// `system` is a connection in the system account.
 pub(super) async fn list(
     system: &mut Connection,
     dialer: &Dialer,
+    account: &str,
+) -> Result<BTreeSet<AssetName>, Fault> {
+    // A client without a user is in the global account.
+    if account == GLOBAL_ACCOUNT {
+        let mut client = Connection::open(dialer, None).await?;
+        return read_pages(&mut client, NAMES, account).await;
+    }
+
+    let imported = read_pages(system, &format!("{IMPORTED_NAMES}.{account}"), account).await;
+    // The template's account has a user for the agent instead, because NATS 2.9 rejects the import.
+    if imported.is_err()
+        && account == CLIENT_ACCOUNT
+        && let Some(password) = dialer.password()?
+    {
+        let mut client = Connection::open_as(dialer, AGENT_USER, password).await?;
+        return read_pages(&mut client, NAMES, account).await;
+    }
+    imported
+}
+
+/// Reads the names from `subject`. Fails if a page adds nothing before the total is reached.
+async fn read_pages(
+    server: &mut Connection,
+    subject: &str,
     account: &str,
 ) -> Result<BTreeSet<AssetName>, Fault> {
     #[derive(Deserialize)]
@@ -46,18 +70,11 @@ pub(super) async fn list(
         streams: Option<Vec<String>>,
     }
 
-    // A client without a user is in the global account.
-    let (server, subject) = if account == GLOBAL_ACCOUNT {
-        (&mut Connection::open(dialer, None).await?, NAMES.to_owned())
-    } else {
-        (system, format!("{IMPORTED_NAMES}.{account}"))
-    };
-
     let mut names = BTreeSet::new();
     loop {
         let offset = names.len();
         let page: Page = server
-            .request(&subject, &json!({"offset": offset}), REQUEST_TIMEOUT)
+            .request(subject, &json!({"offset": offset}), REQUEST_TIMEOUT)
             .await?;
         for stream in page.streams.iter().flatten() {
             names.insert(AssetName::of_stream(account, stream));

@@ -6,7 +6,8 @@ use super::{client::RedisClient, replies::SentinelView};
 use crate::{client::tls::TlsFiles, driver::ServerRequestError, running_settings::RunningSettings};
 
 /// The server settings that decide which data a member can hold and keeps.
-pub(super) const SERVER_SETTINGS: [&str; 5] = [
+pub(super) const SERVER_SETTINGS: [&str; 6] = [
+    "appendfsync",
     "appendonly",
     "databases",
     "maxmemory",

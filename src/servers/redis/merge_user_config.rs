@@ -38,6 +38,14 @@ pub(super) fn detect_own_file(
 /// Makes Redis read the generated file. The user's file is copied into it, because Redis rewrites the file it was
 /// started with.
 pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), ExecError> {
+    if context.needs_authentication()? && context.evaluate("password | default")?.is_empty() {
+        return Err(config_error(
+            "the new Redis cluster would accept any client",
+            "give the agent --server-secret-file; if you protect Redis in another way, add \
+             --set authentication=own",
+        ));
+    }
+
     update_announced_host(context);
     // The command is left as it is if Redis's own arguments or files cannot be read, or if it starts a Sentinel.
     if !context.launch.names_server() || context.launch.is_in_container() {

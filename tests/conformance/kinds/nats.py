@@ -42,6 +42,7 @@ def connect(address, timeout=3, tls=None, login=None):
 
 class Server(Kind):
     data_dir = "/var/lib/nats"
+    has_password = True
 
     def __init__(self, cluster):
         super().__init__(cluster)
@@ -52,6 +53,7 @@ class Server(Kind):
     def provision(self, host):
         if not self.secure:
             return
+        host.env["NATS_APP_PASSWORD"] = self.secret
         for name, authority in (("server", "client-ca"), ("agent", "client-ca"), ("route", "route-ca")):
             files = self.cluster.certificate(name, authority, host=host)
             for target, source in zip((f"{authority}.pem", f"{name}.pem", f"{name}.key"), files, strict=True):
@@ -61,13 +63,18 @@ class Server(Kind):
         if self.cluster.version.source == "system":
             self.remove_import(host)
 
+    def remove_password(self, host):
+        """Takes the secret away from the host's agent, and makes the client anonymous."""
+        host.edit("agent", "--server-secret-file /etc/chronik-agent/secret", "")
+        self.has_password = False
+
     def remove_import(self, host):
         """Takes away the agent's access to the account's list of streams, as NATS 2.9 requires."""
         lines = host.path("/etc/nats/nats.conf").read_text().splitlines(keepends=True)
         host.write("/etc/nats/nats.conf", "".join(line for line in lines if "STREAM.NAMES" not in line))
 
     def connect(self, host, user="app"):
-        return connect(host.ip, tls=self.tls, login={"user": user, "pass": "change-me"} if self.secure else None)
+        return connect(host.ip, tls=self.tls, login={"user": user, "pass": self.secret} if self.has_password else None)
 
     def request(self, subject, body=None, host=None):
         """Retries a request at `host`, or else the newest, until it succeeds."""

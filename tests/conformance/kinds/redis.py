@@ -28,6 +28,7 @@ class Server(Kind):
     data_dir = "/var/lib/redis"
     recovery = "running"
     master_name = "chronik"
+    has_password = True
     has_sentinel_password = True
 
     def __init__(self, cluster: Cluster) -> None:
@@ -64,7 +65,7 @@ class Server(Kind):
                 connection.sendall(b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%s\r\n" % (len(w), w) for w in words))
                 return read_reply(stream)
 
-            if port == SERVER or self.has_sentinel_password:
+            if self.has_password and (port == SERVER or self.has_sentinel_password):
                 call("AUTH", *self.secret.splitlines())
             yield call
 

@@ -330,6 +330,99 @@ fn nats_includes_generated_and_user_files() {
 }
 
 #[test]
+fn new_nats_cluster_needs_authentication() {
+    let mut host = ServerConfigFixture::new(Kind::Nats);
+    let file = "nats-server -c ~/own";
+    let any_client = "the new NATS cluster would accept any client";
+    let any_route = "the new NATS cluster would accept any route";
+    host.assert_rejects(&[(file, "accounts { $SYS { users: [] } }", any_client)]);
+
+    host.has_secret = false;
+    let accounts = "accounts { $SYS { users: [] }, A { users: [] } }";
+    host.assert_rejects(&[
+        ("nats-server", "", any_client),
+        (file, "authorization { users: [] }", any_client),
+        (file, "tls { verify: false }", any_client),
+        (file, "tls { verify: true }", any_route),
+        (file, accounts, any_route),
+    ]);
+
+    fs::write(host.dir.join("data/routes.conf"), "tls { ca_file: a }").unwrap();
+    host.set = vec![("cluster_include", "routes.conf")];
+    assert_eq!(
+        host.start(file, accounts),
+        "nats-server -c ~/data/nats.conf.merged"
+    );
+
+    for (set, joins) in [(vec![("authentication", "own")], false), (vec![], true)] {
+        host.set = set;
+        host.joins = joins;
+        host.start("nats-server", "");
+        assert!(!host.read("data/nats.conf").contains("password"));
+    }
+}
+
+#[test]
+fn nats_data_keeps_its_password_and_syncing() {
+    let settings = |host: &ServerConfigFixture| {
+        host.start("nats-server", "");
+        let text = host.read("data/nats.conf");
+        [
+            "user: app, password: \"007\"",
+            "nats://route:007@",
+            "sync_interval: always",
+        ]
+        .map(|setting| text.contains(setting))
+    };
+    let mut host = ServerConfigFixture::new(Kind::Nats);
+    assert_eq!(settings(&host), [true; 3]);
+    host.has_data = true;
+    assert_eq!(settings(&host), [true; 3]);
+    fs::remove_file(host.dir.join("data/nats.conf")).unwrap();
+    assert_eq!(settings(&host), [true; 3]);
+
+    host.has_secret = false;
+    host.assert_rejects(&[("nats-server", "", "~/data/nats.conf has a password")]);
+
+    host.has_secret = true;
+    fs::write(
+        host.dir.join("data/nats.conf"),
+        "jetstream { store_dir: a }",
+    )
+    .unwrap();
+    for _ in 0..2 {
+        assert_eq!(settings(&host), [false; 3]);
+    }
+}
+
+#[test]
+fn new_redis_cluster_needs_a_password() {
+    let mut host = ServerConfigFixture::new(Kind::Redis);
+    let command = "redis-server ~/data/redis.conf";
+    host.start(command, "");
+    let text = host.read("data/redis.conf");
+    assert!(text.contains("\nappendfsync always\n"), "{text}");
+    assert!(!text.contains("protected-mode"), "{text}");
+
+    host.has_secret = false;
+    let error = host.plan(command, "").unwrap_err().to_string();
+    assert!(
+        error.contains("give the agent --server-secret-file"),
+        "{error}"
+    );
+
+    for (set, joins) in [(vec![("authentication", "own")], false), (vec![], true)] {
+        host.set = set;
+        host.joins = joins;
+        host.start(command, "");
+        assert!(
+            host.read("data/redis.conf")
+                .contains("\nprotected-mode no\n")
+        );
+    }
+}
+
+#[test]
 fn redis_merged_file_is_kept_once_server_has_data() {
     let (mut host, file) = (ServerConfigFixture::new(Kind::Redis), "redis-server ~/own");
     host.assert_rejects(&[
@@ -768,6 +861,10 @@ struct ServerConfigFixture {
     dir: PathBuf,
     _temp: tempfile::TempDir,
     has_data: bool,
+    /// True if the agent has a `--server-secret-file`.
+    has_secret: bool,
+    /// True if a server without data joins a cluster that the agents have bootstrapped.
+    joins: bool,
     /// The running settings, if the cluster is adopted.
     running: Option<serde_json::Value>,
     /// The agent's own IP address.
@@ -787,6 +884,8 @@ impl ServerConfigFixture {
             dir,
             _temp: temp,
             has_data: false,
+            has_secret: true,
+            joins: false,
             running: None,
             addr: "10.0.0.1",
             host: "10.0.0.",
@@ -819,8 +918,12 @@ impl ServerConfigFixture {
 
     fn plan(&self, command: &str, own: &str) -> Result<ServerLaunchPlan, ExecError> {
         let (mut configuration, words) = self.parse(command, own);
-        let secrets = ["password", "cookie", "api_key"].map(|key| (key, "007".to_owned()));
-        configuration.apply_defaults(Some(self.kind), &self.dir.join("data"), secrets.to_vec());
+        let mut secrets = Vec::new();
+        if self.has_secret {
+            let keys = ["password", "route_password", "cookie", "api_key"];
+            secrets.extend(keys.map(|key| (key, "007".to_owned())));
+        }
+        configuration.apply_defaults(Some(self.kind), &self.dir.join("data"), secrets);
         configuration.set_reported_data_dir(
             &words,
             &self.dir.join("data"),
@@ -837,6 +940,10 @@ impl ServerConfigFixture {
         });
         let mut decision = json!({"decision": if self.has_data { "resume" } else { "bootstrap" }, "cluster_id": "c1",
             "me": {"founder": true, "voter": true, "ordinal": 1}, "founders": servers, "voters": servers});
+        if self.joins {
+            decision["decision"] = json!("join");
+            decision["members"] = json!(servers);
+        }
         if let Some(running) = &self.running {
             decision["decision"] = json!(if self.has_data { "resume" } else { "join" });
             (decision["founders"], decision["running"]) = (json!([]), running.clone());
