@@ -71,7 +71,7 @@ fn compose_environment_is_accepted() {
     }
 }
 
-/// The chart's plain preset and the ECS task name 2.10.4. Newer versions cannot use its data, so that must never change.
+/// The chart's plain preset names 2.10.4. Newer versions cannot use its data, so that must never change.
 /// The Compose files have no default. The tag of the agent follows each release.
 #[test]
 fn chronik_recipes_name_the_current_agent_and_keep_their_default_server() {
@@ -99,10 +99,7 @@ fn chronik_recipes_name_the_current_agent_and_keep_their_default_server() {
         );
     }
 
-    assert_eq!(
-        image_tags(&read("aws/ecs-task.json"), "/chronik-stream:"),
-        [default_chronik].into()
-    );
+    assert!(read("aws/ecs-task.json").contains("/chronik-stream:${CHRONIK_VERSION}\""));
     for file in ["chronik/compose.yaml", "aws/chronik-host.yaml"] {
         assert!(
             read(file).contains("/chronik-stream:${CHRONIK_VERSION:?"),
