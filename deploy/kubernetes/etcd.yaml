@@ -26,7 +26,7 @@ metadata:
     app.kubernetes.io/name: chronik-agent
     app.kubernetes.io/version: 0.10.0
   annotations:
-    chronik-agent/installation: '{}'
+    chronik-agent/installation: '{"auth":false,"networkPolicy":false}'
 automountServiceAccountToken: false
 ---
 apiVersion: rbac.authorization.k8s.io/v1

@@ -25,12 +25,13 @@ class Etcd:
         self.prefix = prefix
         self.tls: ssl.SSLContext | None = None
         self.headers: dict[str, str] = {}
+        self.credential: str | None = None
 
     def log_in(self, address: str, credential: str) -> str:
         name, password = credential.split(":")
-        self.headers = {}
         token = self.call(address, "auth/authenticate", {"name": name, "password": password})["token"]
         self.headers = {"Authorization": token}
+        self.credential = credential
         return token
 
     def call(self, address: str, path: str, body: dict[str, Any], timeout: float = 5) -> dict[str, Any]:
@@ -39,11 +40,15 @@ class Etcd:
         else:
             connection = http.client.HTTPConnection(address, 2379, timeout=timeout)
         try:
-            connection.request("POST", f"/v3/{path}", json.dumps(body), self.headers)
+            headers = {} if path == "auth/authenticate" else self.headers
+            connection.request("POST", f"/v3/{path}", json.dumps(body), headers)
             response = connection.getresponse()
             text = response.read()
         finally:
             connection.close()
+        # A restarted server has forgotten the token. The caller's retry gets a new one.
+        if self.credential and b"invalid auth token" in text:
+            self.log_in(address, self.credential)
         assert response.status == 200, text
         return json.loads(text)
 
@@ -67,8 +72,11 @@ class Etcd:
 class Nats:
     """Stores each key as a subject of a stream with three replicas."""
 
+    def __init__(self) -> None:
+        self.login: dict[str, str] = {}
+
     def request(self, address: str, subject: str, body: dict[str, Any], timeout: float = 5) -> dict[str, Any]:
-        with nats.connect(address, timeout) as request:
+        with nats.connect(address, timeout, login=self.login) as request:
             return request(subject, body)
 
     def create_stream(self, address: str) -> dict[str, Any]:

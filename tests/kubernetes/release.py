@@ -92,6 +92,9 @@ class Release:
         return {endpoint["targetRef"]["name"] for endpoint in endpoints if endpoint["conditions"]["ready"]}
 
     def helm(self, *arguments: str) -> None:
+        """Installs or upgrades the release. A new etcd has no password, unless `arguments` ask for one."""
+        if attempt("helm", "status", self.name).returncode:
+            arguments = ("--set=auth.enabled=false", *arguments)
         run("helm", "upgrade", "--install", self.name, CHART, *arguments)
 
     def scale(self, replicas: int) -> None:
@@ -118,10 +121,11 @@ class Release:
         context.load_cert_chain(folder / "app.crt", folder / "app.key")
         self.client.tls = context
 
-    def log_in(self) -> None:
-        credential = run(
-            "kubectl", "get", "secret", "etcd-admin", "--output=go-template={{.data.secret | base64decode}}"
-        )
+    def secret(self, name: str) -> str:
+        return run("kubectl", "get", "secret", name, "--output=go-template={{.data.secret | base64decode}}")
+
+    def log_in(self, secret: str = "etcd-admin") -> None:
+        credential = self.secret(secret)
         eventually("the pods", lambda: sum(map(is_ready, self.pods().values())) == 3)
         # Each agent may set the password, which revokes the tokens.
         eventually("the agents", lambda: all("authentication is enabled" in self.log(n) for n in range(3)))

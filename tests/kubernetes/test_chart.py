@@ -16,7 +16,12 @@ from release import CHART
 CHRONIK = "ghcr.io/lspecian/chronik-stream"
 
 
-def render(values, name="etcd", chart=CHART, namespace="default"):
+# What the chart needs without access to a cluster.
+OFFLINE = {"gossip": {"existingSecret": "key"}, "auth": {"enabled": False}}
+ADMIN_KEY = {"existingSecret": "admin"}
+
+
+def render(values, name="etcd", chart=CHART, namespace="default", defaults=OFFLINE):
     return attempt(
         "helm",
         "template",
@@ -25,7 +30,7 @@ def render(values, name="etcd", chart=CHART, namespace="default"):
         f"--namespace={namespace}",
         "--kube-version=1.34.0",
         "--values=-",
-        stdin=json.dumps(values),
+        stdin=json.dumps(defaults | values),
     )
 
 
@@ -55,25 +60,36 @@ def test_chart_has_the_agents_version():
         ({"replicas": 4}, "replicas"),
         ({"replicas": 3, "bootstrapExpect": 5}, "install with replicas=5"),
         ({"nameOverride": "A"}, "set fullnameOverride"),
-        ({"preset": "chronik", "auth": {"enabled": True}}, "auth.enabled is not supported"),
+        ({"gossip": {}}, "set gossip.existingSecret"),
+        ({"auth": {}}, "set auth.enabled=true and server.existingSecret for a new cluster"),
+        ({"preset": "chronik"}, "set preset=chronik-2.20.7 for a new cluster"),
+        ({"preset": "chronik", "server": {"image": {"repository": "r.test/chronik"}}}, "names no version"),
+        ({"preset": "chronik-2.20.7"}, "set server.existingSecret"),
+        ({"preset": "chronik-2.20.7", "auth": {"enabled": True}}, "auth.enabled is not supported"),
         ({"snapshots": {"schedule": "@daily"}}, "snapshots.existingClaim"),
         ({"backup": {"autoRecover": True}}, "backup.autoRecover needs a store"),
         ({"backup": {"url": "s3://b", "existingClaim": "b"}}, "both set"),
         ({"backup": {"url": "s3://b", "interval": "5"}}, "interval"),
-        ({"preset": "chronik", "backup": {"url": "s3://b", "autoRecover": True}}, "autoRecover is not supported"),
+        (
+            {"preset": "chronik-2.10.4", "backup": {"url": "s3://b", "autoRecover": True}},
+            "autoRecover is not supported",
+        ),
         (
             {"etcd": {"autoCompactionRetention": "1h"}, "server": {"extraArgs": ["--auto-compaction-mode=revision"]}},
             "already configures",
         ),
         ({"backup": {"restoreFrom": "s3://a"}}, "backup.restoreFrom needs a store"),
         ({"backup": {"url": "s3://a", "restoreFrom": "s3://a/"}}, "give the release a new store"),
-        ({"preset": "chronik", "backup": {"url": "s3://b", "restoreFrom": "s3://a"}}, "restoreFrom is not supported"),
+        (
+            {"preset": "chronik-2.20.7", "backup": {"url": "s3://b", "restoreFrom": "s3://a"}},
+            "restoreFrom is not supported",
+        ),
         ({"auth": {"enabled": True}}, "set server.existingSecret"),
         ({"server": {"generateSecret": True}}, "set server.existingSecret"),
         ({"tls": {"auto": True}}, "set tls.existingCaSecret"),
         ({"tls": {"existingCaSecret": "ca"}}, "tls.existingCaSecret needs tls.auto"),
         ({"tls": {"auto": True, "existingCaSecret": "ca", "existingSecret": "tls"}}, "exclude each other"),
-        ({"preset": "chronik", "tls": {"auto": True}}, "tls.auto is not supported"),
+        ({"preset": "chronik-2.20.7", "tls": {"auto": True}}, "tls.auto is not supported"),
         ({"backup": {"existingKeySecret": "key"}}, "backup.existingKeySecret needs a store"),
         ({"preset": "chronik-latest"}, "preset"),
         ({"preset": "chronik-2.20"}, "preset"),
@@ -83,7 +99,7 @@ def test_chart_has_the_agents_version():
         ),
         ({"bootstrapExpect": 1}, "bootstrapExpect"),
         ({"preset": "none"}, "server.kind is not set"),
-        ({"preset": "chronik", "tls": {"existingSecret": "tls"}}, 'not supported with preset "chronik"'),
+        ({"preset": "chronik-2.20.7", "tls": {"existingSecret": "tls"}}, 'not supported with preset "chronik-2.20.7"'),
     ],
 )
 def test_invalid_values_are_named(values, message):
@@ -147,18 +163,19 @@ def test_monitoring_matches_the_pods():
     assert "ChronikAgentWritesFailing" in rules
 
 
-@pytest.mark.parametrize("preset", ["etcd", "chronik"])
+@pytest.mark.parametrize("preset", ["etcd", "chronik-2.20.7"])
 def test_api_server_accepts_the_preset(node, preset):
-    run("kubectl", "create", "namespace", f"dry-{preset}")
-    run("kubectl", "label", "namespace", f"dry-{preset}", "pod-security.kubernetes.io/warn=restricted")
-    manifest = render({"preset": preset, "networkPolicy": {"enabled": True}}, preset).stdout
-    flags = (f"--namespace=dry-{preset}", "--dry-run=server", "--warnings-as-errors")
+    name = preset.split("-")[0]
+    run("kubectl", "create", "namespace", f"dry-{name}")
+    run("kubectl", "label", "namespace", f"dry-{name}", "pod-security.kubernetes.io/warn=restricted")
+    manifest = render({"preset": preset, "server": ADMIN_KEY, "networkPolicy": {"enabled": True}}, name).stdout
+    flags = (f"--namespace=dry-{name}", "--dry-run=server", "--warnings-as-errors")
     run("kubectl", "create", *flags, "--filename=-", stdin=manifest)
 
 
 def test_upgrade_keeps_immutable_fields_and_selects_the_old_pods(released_chart):
     values = {"networkPolicy": {"enabled": True}, "monitoring": {"podMonitor": True}}
-    old = objects(values, chart=released_chart)["StatefulSet"]["spec"]
+    old = objects(values, chart=released_chart, defaults={})["StatefulSet"]["spec"]
     new = objects({**values, "commonLabels": {"team": "a"}, "podLabels": {"app": "other"}})
     for field in ("selector", "serviceName", "podManagementPolicy", "volumeClaimTemplates"):
         assert new["StatefulSet"]["spec"][field] == old[field]
@@ -196,8 +213,9 @@ def test_image_names(image, registry, expected):
 @pytest.mark.parametrize(
     ("values", "expected"),
     [
-        ({"preset": "chronik"}, f"{CHRONIK}:2.10.4"),
-        ({"preset": "chronik", "server": {"image": {"repository": "r.test/chronik"}}}, "r.test/chronik:2.10.4"),
+        ({"preset": "chronik-2.10.4"}, f"{CHRONIK}:2.10.4"),
+        ({"preset": "chronik-2.10.4", "server": {"image": {"repository": "r.test/chronik"}}}, "r.test/chronik:2.10.4"),
+        ({"preset": "chronik", "server": {"image": "r.test/chronik:own"}}, "r.test/chronik:own"),
         ({"preset": "chronik", "server": {"image": {"tag": "v2.10.4"}}}, f"{CHRONIK}:v2.10.4"),
         ({"preset": "chronik-2.20.7"}, f"{CHRONIK}:2.20.7"),
         ({"preset": "chronik-3.0.1", "global": {"imageRegistry": "r.test"}}, "r.test/lspecian/chronik-stream:3.0.1"),
@@ -206,29 +224,39 @@ def test_image_names(image, registry, expected):
 )
 def test_values_alone_decide_chroniks_version(values, expected):
     """So it is the same after `helm uninstall`, and with tools that cannot read the cluster."""
-    assert pod_of(values)["containers"][0]["image"] == expected
+    server = values.get("server", {}) | ADMIN_KEY
+    assert pod_of(values | {"server": server})["containers"][0]["image"] == expected
 
 
-def test_guide_installs_the_plain_preset_with_another_image():
+def test_presets_of_chronik_differ_only_in_the_image():
     version = chronik_version_in_guide()
-    plain, current = pod_of({"preset": "chronik"}), pod_of({"preset": f"chronik-{version}"})
-    plain["containers"][0]["image"] = f"{CHRONIK}:{version}"
-    assert current == plain and not version.startswith("2.10.")
+    old, current = (pod_of({"preset": f"chronik-{it}", "server": ADMIN_KEY}) for it in ("2.10.4", version))
+    old["containers"][0]["image"] = f"{CHRONIK}:{version}"
+    assert current == old and not version.startswith("2.10.")
 
 
-def test_reused_values_keep_chroniks_version(released_chart, tmp_path):
+def test_reused_values_keep_chroniks_version(released_chart, tmp_path, connected):
     chart = shutil.copytree(REPO / CHART, tmp_path / "chart")
     shutil.copy(released_chart / "values.yaml", chart)
-    pod = objects({"preset": "chronik"}, chart=chart)["StatefulSet"]["spec"]["template"]["spec"]
+    pod = connected([EARLIER_ACCOUNT], "preset=chronik", chart=chart)["StatefulSet"]["spec"]["template"]["spec"]
     assert pod["containers"][0]["image"] == f"{CHRONIK}:2.10.4"
 
 
 KINDS = {
     "v1": ("ConfigMap", "PersistentVolumeClaim", "Secret", "Service", "ServiceAccount"),
     "apps/v1": ("StatefulSet",),
+    "networking.k8s.io/v1": ("NetworkPolicy",),
     "policy/v1": ("PodDisruptionBudget",),
     "rbac.authorization.k8s.io/v1": ("Role", "RoleBinding"),
 }
+
+
+def stub(kind, name):
+    return {"apiVersion": "v1", "kind": kind, "metadata": {"name": name}}
+
+
+EARLIER_ACCOUNT = stub("ServiceAccount", "etcd-agent")
+VOLUME = stub("PersistentVolumeClaim", "data-etcd-0")
 
 
 class ApiServer(BaseHTTPRequestHandler):
@@ -260,37 +288,80 @@ class ApiServer(BaseHTTPRequestHandler):
 
 
 @pytest.fixture
-def upgrade(tmp_path):
-    """Returns a function that renders a preset while the service account of an earlier rendering exists."""
+def connected(tmp_path):
+    """Returns a function that renders the chart with access to a cluster in which the given objects exist."""
     with ThreadingHTTPServer(("127.0.0.1", 0), ApiServer) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
         (tmp_path / "config").touch(0o600)
         flags = [f"--kubeconfig={tmp_path}/config", f"--kube-apiserver=http://127.0.0.1:{server.server_port}"]
         flags += ["--namespace=default", "--is-upgrade", "--dry-run=server", "--disable-openapi-validation"]
 
-        def upgrade(installed, preset):
-            server.objects = {"serviceaccounts/etcd-agent": installed["ServiceAccount"]}
-            manifest = run("helm", "template", "etcd", CHART, f"--set=preset={preset}", *flags)
+        def connected(existing, *values, chart=CHART):
+            existing = [*existing, stub("ServiceAccount", "default")]
+            server.objects = {f"{one['kind'].lower()}s/{one['metadata']['name']}": one for one in existing}
+            manifest = run("helm", "template", "etcd", chart, *(f"--set={it}" for it in values), *flags)
             return {one["kind"]: one for one in yaml.safe_load_all(manifest) if one}
 
-        yield upgrade
+        yield connected
         server.shutdown()
 
 
 @pytest.mark.parametrize(
     ("presets", "version"),
     [
-        (["chronik", "chronik"], "2.10.4"),
+        (["chronik", "chronik", "chronik"], "2.10.4"),
         (["chronik-2.20.7", "chronik-2.20.7"], "2.20.7"),
         (["chronik-2.20.7", "chronik", "chronik"], "2.20.7"),
         (["chronik-2.20.7", "chronik-2.20.8", "chronik"], "2.20.8"),
     ],
 )
-def test_upgrade_without_reused_values_keeps_chroniks_version(upgrade, presets, version):
-    release = objects({"preset": presets[0]})
-    for preset in presets[1:]:
-        release = upgrade(release, preset)
+def test_upgrade_without_reused_values_keeps_chroniks_version(connected, presets, version):
+    release = {"ServiceAccount": EARLIER_ACCOUNT}
+    for preset in presets:
+        release = connected([release["ServiceAccount"]], f"preset={preset}")
     assert release["StatefulSet"]["spec"]["template"]["spec"]["containers"][0]["image"] == f"{CHRONIK}:{version}"
+
+
+def test_installation_needs_chroniks_version(connected):
+    for existing in ([], [VOLUME]):
+        with pytest.raises(AssertionError, match="preset=chronik names no version"):
+            connected(existing, "preset=chronik")
+
+
+def protections(release):
+    """Returns whether etcd gets a password, and whether there is a NetworkPolicy."""
+    return "--etcd-enable-auth" in str(release["StatefulSet"]), "NetworkPolicy" in release
+
+
+@pytest.mark.parametrize(
+    ("values", "expected"),
+    [
+        ((), (True, True)),
+        (("auth.enabled=false",), (False, True)),
+        (("networkPolicy.enabled=false",), (True, False)),
+        (("tls.existingSecret=tls",), (False, True)),
+        (("tls.existingSecret=tls", "tls.clientAuth=false"), (True, True)),
+        (("preset=chronik-2.20.7",), (False, True)),
+    ],
+)
+def test_new_release_is_protected_and_stays_so(connected, values, expected):
+    installed = connected([], *values)
+    assert protections(installed) == expected
+    assert protections(connected([installed["ServiceAccount"], VOLUME])) == expected
+    # `helm uninstall` leaves the Secrets and the volumes.
+    assert protections(connected([installed["Secret"], VOLUME])) == expected
+
+
+@pytest.mark.parametrize("existing", [[EARLIER_ACCOUNT], [VOLUME, stub("Secret", "etcd-gossip")]])
+def test_existing_cluster_keeps_its_clients(connected, existing):
+    assert protections(connected(existing)) == (False, False)
+    assert protections(connected(existing, "auth.enabled=true", "networkPolicy.enabled=true")) == (True, True)
+
+
+def test_cluster_that_may_exist_keeps_only_its_client_port_open():
+    rules = objects({"preset": "chronik-2.20.7", "server": ADMIN_KEY})["NetworkPolicy"]["spec"]["ingress"]
+    assert [rule for rule in rules if "from" not in rule] == [{"ports": [{"port": 9092}]}]
+    assert "NetworkPolicy" not in objects({"networkPolicy": {"enabled": False}})
 
 
 @pytest.mark.parametrize(("key", "name"), [("nameOverride", "shop-db"), ("fullnameOverride", "db")])

@@ -29,6 +29,9 @@ def pod_ids(release):
 def test_install_and_restart(etcd):
     with etcd.step("install", 3):
         assert "OK" in etcd.follow_guide("Install")
+        etcd.log_in()
+    assert "user name is empty" in attempt("kubectl", "exec", "etcd-0", "--", "etcdctl", "get", "key").stderr
+    run("kubectl", "get", "networkpolicy", "etcd")
     eventually("the client Service", lambda: etcd.client_endpoints() == {"etcd-0", "etcd-1", "etcd-2"})
     members = etcd.client.members(etcd.address(0))
     urls = {url for member in members for url in member["clientURLs"]}
@@ -49,7 +52,7 @@ def test_install_and_restart(etcd):
 
     before = pod_ids(etcd), gossip_key()
     with etcd.step("helm upgrade", 3):
-        etcd.helm("--reuse-values", "--set=networkPolicy.enabled=true")
+        etcd.helm("--reuse-values", "--set=networkPolicy.enabled=false")
     assert (pod_ids(etcd), gossip_key()) == before
 
     with etcd.step("delete one pod", 3):
@@ -189,12 +192,21 @@ def test_plain_manifest(etcd):
     with etcd.step("apply the manifest", 3):
         etcd.follow_guide("Install without Helm")
     assert '"auto-compaction-retention":"1h0m0s"' in etcd.log(0, "etcd")
+    run("kubectl", "get", "networkpolicy", "etcd")
+
+
+@nightly
+def test_rendered_chart(etcd):
+    with etcd.step("apply the rendered chart", 3):
+        etcd.follow_guide("Argo CD and `helm template`")
+        etcd.log_in("etcd-root")
 
 
 @nightly
 def test_sidecar_in_another_statefulset(nats):
     with nats.step("patch a NATS StatefulSet", 3):
         nats.follow_guide("Add the agent to your own StatefulSet")
+        nats.client.login = {"user": "app", "pass": nats.secret("nats-admin")}
         eventually("the pods", lambda: nats.is_settled(3))
         eventually("the stream", lambda: nats.client.create_stream(nats.address(0)))
     with nats.step("NATS: rollout restart", 3):

@@ -14,6 +14,7 @@ def placement(release):
 def test_strict_spread_survives_drains(workers, etcd):
     with etcd.step("install", 3):
         etcd.follow_guide("Spread the pods")
+        etcd.log_in()
     for name in images.NODES:
         with etcd.step(f"drain {name}", 3):
             try:

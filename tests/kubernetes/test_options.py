@@ -60,6 +60,7 @@ def test_subchart_with_a_neighbour(etcd, tmp_path):
     run("kubectl", "wait", "--for=condition=Ready", "--timeout=150s", "pod/web")
     with etcd.step("enable the subchart", 3):
         run("helm", "upgrade", "shop", tmp_path, "--set=db.enabled=true,db.fullnameOverride=etcd")
+        etcd.log_in()
     eventually("the client Service", lambda: etcd.client_endpoints() == {"etcd-0", "etcd-1", "etcd-2"})
     assert "--auto-compaction-retention=1h" in etcd.server_command()
 
@@ -75,9 +76,8 @@ def test_one_replica(etcd):
 
 
 def test_metrics_without_a_volume(etcd):
-    manifest = run(
-        "helm", "template", "etcd", CHART, "--set=replicas=1,storage.enabled=false,monitoring.podMonitor=true"
-    )
+    values = "--set=replicas=1,storage.enabled=false,monitoring.podMonitor=true,auth.enabled=false"
+    manifest = run("helm", "template", "etcd", CHART, values, "--dry-run=server")
     with etcd.step("apply one pod", 1):
         items = [one for one in yaml.safe_load_all(manifest) if one and one["kind"] != "PodMonitor"]
         apply({"apiVersion": "v1", "kind": "List", "items": items})

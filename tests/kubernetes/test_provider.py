@@ -32,7 +32,9 @@ def test_missing_verb_is_named(etcd):
     refused = discover(etcd, kubeconfig)
     assert refused.returncode == 4 and "verb `list` on `pods`" in refused.stderr, refused
 
-    manifest = run("helm", "template", "etcd", "deploy/helm/chronik-agent")
+    manifest = run(
+        "helm", "template", "etcd", "deploy/helm/chronik-agent", "--set=auth.enabled=false", "--dry-run=server"
+    )
     run("kubectl", "apply", "--filename=-", stdin=manifest.replace("verbs: [list, watch]", "verbs: [list]"))
     eventually("the missing verb", lambda: "verb `watch` on `pods`" in etcd.log(0))
 

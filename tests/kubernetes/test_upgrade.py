@@ -48,6 +48,7 @@ def test_helm_upgrade(old_chart, etcd):
     for flag in ("--reuse-values", "--reset-values"):
         rendered = run("helm", "upgrade", "etcd", CHART, flag, "--dry-run=server")
         assert "--auto-compaction" not in rendered and "--auto-defrag" not in rendered
+        assert "--etcd-enable-auth" not in rendered and "kind: NetworkPolicy" not in rendered
     renamed = attempt("helm", "upgrade", "etcd", CHART, "--set=nameOverride=db")
     assert "set fullnameOverride=etcd" in renamed.stderr, renamed
     with in_place(etcd, "helm upgrade"):
@@ -61,5 +62,5 @@ def test_template_upgrade(old_chart, etcd):
     with etcd.step("apply 0.2.0", 3):
         run("kubectl", "apply", "--filename=-", stdin=run("helm", "template", "etcd", old_chart))
     with in_place(etcd, "helm template and kubectl apply"):
-        manifest = run("helm", "template", "etcd", CHART, "--set=gossip.existingSecret=etcd-gossip")
+        manifest = run("helm", "template", "etcd", CHART, "--set=gossip.existingSecret=etcd-gossip,auth.enabled=false")
         run("kubectl", "apply", "--filename=-", stdin=manifest)

@@ -7,7 +7,7 @@ nameOverride: ""
 fullnameOverride: ""
 
 # Defaults for `server`, from presets/: etcd, chronik-X.Y.Z, or none. X.Y.Z is the version of Chronik, which no chart upgrade changes.
-# Plain `chronik` means 2.10.4, except that `helm upgrade` keeps a version that the release's preset named before.
+# Only `helm upgrade` accepts plain `chronik`. It keeps the version that the release's preset named before, or else 2.10.4.
 preset: etcd
 
 # The number of pods: odd, or 0. If unset, an installation has 3, and an upgrade keeps the number that `kubectl scale` set.
@@ -57,8 +57,9 @@ etcd:
 
 auth:
   # Turn on etcd's authentication, with root:PASSWORD from server.existingSecret or else from the generated Secret NAME-admin.
-  # Rendering without access to the cluster needs server.existingSecret.
-  enabled: false
+  # If unset, `helm install` onto new volumes turns it on unless `tls` requires client certificates, and an upgrade keeps the
+  # release's setting. `helm template` needs a value, and with true also server.existingSecret.
+  enabled: null
 
 # Backups by the agents. Set url or existingClaim, and give each release its own.
 backup:
@@ -99,7 +100,7 @@ agent:
 
 gossip:
   # A Secret with the gossip keys under `key`. If unset, the chart generates NAME-gossip and keeps it across upgrades.
-  # Set it if you render the chart without access to the cluster: each rendering would have a new key.
+  # Rendering without access to the cluster needs it.
   existingSecret: ""
 
 storage:
@@ -143,8 +144,11 @@ tls:
   clientAuth: true
 
 networkPolicy:
-  enabled: false
+  # Close all ports to other pods, except as listed below. If unset, `helm install` onto new volumes turns it on, an upgrade keeps
+  # the release's setting, and `helm template` turns it on but leaves the client port open to all.
+  enabled: null
   # Who may connect to the client port and to the metrics. The defaults are all pods in this namespace, and all pods.
+  # Clients of a LoadBalancer or NodePort Service need an ipBlock.
   clients:
     - podSelector: {}
   scrapers:

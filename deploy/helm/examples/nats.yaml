@@ -5,6 +5,8 @@ server:
   kind: nats
   container: nats
   execArgs: [--attest, /var/lib/nats]
+  # The password of the clients' user `app`, in the Secret nats-admin.
+  generateSecret: true
   command: [nats-server]
   clientPort: {name: nats, port: 4222}
   peerPorts: {nats-route: 6222}

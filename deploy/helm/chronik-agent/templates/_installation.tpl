@@ -12,8 +12,23 @@ Without access to Kubernetes, as in `helm template`, the cluster may exist alrea
 {{- if and $isConnected (not $account) (not .Values.patchOnly) -}}
   {{- $isNew = lookup "v1" "PersistentVolumeClaim" $namespace (printf "data-%s-0" $name) | empty -}}
   {{- include "chronik.refuseRename" . -}}
+  {{- /* The generated Secrets outlive `helm uninstall`, so a new release on the same volumes is as protected as the last. */ -}}
+  {{- $secret := lookup "v1" "Secret" $namespace (print $name "-admin") | default (lookup "v1" "Secret" $namespace (print $name "-gossip")) -}}
+  {{- $kept = pick (dig "metadata" "annotations" "chronik-agent/installation" "{}" $secret | fromJson) "auth" "networkPolicy" -}}
 {{- end -}}
-{{- if $isNew }}{{ $kept = dict "compaction" "1h" "minDomains" 3 "autoDefrag" true }}{{ end -}}
+{{- if $isNew }}{{ $kept = dict "compaction" "1h" "minDomains" 3 "autoDefrag" true "networkPolicy" true }}{{ end -}}
+
+{{- $tls := .Values.tls -}}
+{{- $checksClients := or (and $tls.auto (not $tls.allowPlain)) (and $tls.existingSecret $tls.clientAuth) -}}
+{{- if kindIs "bool" (.Values.auth).enabled -}}
+  {{- $_ := set $kept "auth" .Values.auth.enabled -}}
+{{- else if and (eq .Values.preset "etcd") (not $checksClients) (not .Values.patchOnly) -}}
+  {{- if $isNew }}{{ $_ := set $kept "auth" true }}{{ end -}}
+  {{- if not $isConnected -}}
+    {{- fail "without access to the cluster, the chart cannot tell whether etcd is new: set auth.enabled=true and server.existingSecret for a new cluster, or auth.enabled=false for one that runs without a password. For a preview, use --dry-run=server" -}}
+  {{- end -}}
+{{- end -}}
+{{- if kindIs "bool" .Values.networkPolicy.enabled }}{{ $_ := set $kept "networkPolicy" .Values.networkPolicy.enabled }}{{ end -}}
 
 {{- $compaction := (.Values.etcd).autoCompactionRetention -}}
 {{- if not (kindIs "invalid" $compaction) }}{{ $_ := set $kept "compaction" (toString $compaction) }}{{ end -}}
@@ -26,6 +41,11 @@ Without access to Kubernetes, as in `helm template`, the cluster may exist alrea
 {{- with .Values.spread.minDomains }}{{ $_ := set $kept "minDomains" . }}{{ end -}}
 {{- /* Kept, so that an upgrade with the plain preset does not start 2.10.4 on newer data. */ -}}
 {{- if hasPrefix "chronik-" .Values.preset }}{{ $_ := set $kept "chronikVersion" (trimPrefix "chronik-" .Values.preset) }}{{ end -}}
+{{- $image := (.Values.server).image | default dict -}}
+{{- $namesVersion := or (kindIs "string" $image) $image.tag $image.digest -}}
+{{- if and (eq .Values.preset "chronik") (not $account) (not $namesVersion) (not .Values.patchOnly) -}}
+  {{- fail "preset=chronik names no version: set preset=chronik-2.20.7 for a new cluster, or preset=chronik-2.10.4 for one that has run with the plain preset" -}}
+{{- end -}}
 
 {{- /* A lone pod bootstraps by itself. That ends with the first growth, after which it could start a second cluster. */ -}}
 {{- $replicas := include "chronik.replicas" . | int -}}

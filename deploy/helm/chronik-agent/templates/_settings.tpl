@@ -16,7 +16,7 @@
   {{- range keys $server.resources.limits }}{{ $_ := unset $preset.resources.requests . }}{{ end -}}
   {{- $_ := set $server "resources" (merge $preset.resources $server.resources) -}}
 {{- end -}}
-{{- if (.Values.auth).enabled }}{{ $_ := set $server "generateSecret" true }}{{ end -}}
+{{- if (include "chronik.installation" . | fromJson).auth }}{{ $_ := set $server "generateSecret" true }}{{ end -}}
 {{- range $key, $value := dict "tls.auto" .Values.tls.auto "auth.enabled" (.Values.auth).enabled "snapshots.schedule" (.Values.snapshots).schedule "etcd.autoDefrag" (.Values.etcd).autoDefrag "etcd.autoCompactionRetention" (.Values.etcd).autoCompactionRetention -}}
   {{- if and $value (ne $.Values.preset "etcd") }}{{ fail (printf "%s is not supported with preset %q: unset it" $key $.Values.preset) }}{{ end -}}
 {{- end -}}

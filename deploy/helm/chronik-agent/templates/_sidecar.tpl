@@ -210,7 +210,7 @@ spec:
 {{/* Flags, because an older agent would ignore variables, and leave etcd open or without backups. */}}
 {{- define "chronik.agentArgs" -}}
 {{- $args := include "chronik.tlsArgs" . | fromJsonArray -}}
-{{- if (.Values.auth).enabled }}{{ $args = append $args "--etcd-enable-auth" }}{{ end -}}
+{{- if (include "chronik.installation" . | fromJson).auth }}{{ $args = append $args "--etcd-enable-auth" }}{{ end -}}
 {{- if and (eq .Values.preset "etcd") (include "chronik.installation" . | fromJson).autoDefrag }}{{ $args = append $args "--auto-defrag" }}{{ end -}}
 {{- $backup := .Values.backup | default dict -}}
 {{- if and $backup.url $backup.existingClaim }}{{ fail "backup.url and backup.existingClaim are both set: unset one" }}{{ end -}}

@@ -1,4 +1,7 @@
-{{- if .Values.networkPolicy.enabled }}
+{{- $enabled := (include "chronik.installation" . | fromJson).networkPolicy }}
+{{- /* Without access to Kubernetes, the cluster may exist and have clients anywhere, so only its other ports are closed. */}}
+{{- $mayBeNew := and (kindIs "invalid" $enabled) (not (include "chronik.isConnected" .)) (not .Values.patchOnly) }}
+{{- if or $enabled $mayBeNew }}
 {{- $server := include "chronik.server" . | fromYaml }}
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -17,6 +20,9 @@ spec:
     {{- if (.Values.snapshots).schedule }}
     - from: [{podSelector: {matchLabels: {app: {{ include "chronik.name" . }}-snapshot}}}]
       ports: [{port: {{ int $server.clientPort.port }}}]
+    {{- end }}
+    {{- if $mayBeNew }}
+    - ports: [{port: {{ int $server.clientPort.port }}}]
     {{- end }}
     {{- /* An empty `from` would admit everyone, so an empty list gets no rule. */}}
     {{- with .Values.networkPolicy.clients }}
