@@ -10,12 +10,15 @@ from pymongo import MongoClient
 from pymongo.errors import ConnectionFailure, OperationFailure
 
 URL = "mongodb://127.0.0.1:27017/?directConnection=true&serverSelectionTimeoutMS=3000&serverMonitoringMode=poll"
+KEY_FILE = Path("/etc/chronik-agent/secret")
 # MongoDB's error codes on a server that was removed, and on one that has no configuration yet.
 NOT_A_MEMBER = (93, 94)
 EXIT_DOWN, EXIT_UNKNOWN = 1, 77
 
 Document = dict[str, Any]
-client: MongoClient[Document] = MongoClient(URL)
+# The members' own user works before the replica set has any other. MongoDB ignores whitespace in the key.
+key = "".join(KEY_FILE.read_text().split())
+client: MongoClient[Document] = MongoClient(URL, username="__system", password=key, authSource="local")
 command = client.admin.command
 
 

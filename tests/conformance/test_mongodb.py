@@ -3,6 +3,8 @@
 import pytest
 from cluster import documented
 from hosts import consistently, eventually
+from pymongo import MongoClient
+from pymongo.errors import OperationFailure
 
 pytestmark = pytest.mark.nightly
 
@@ -33,6 +35,22 @@ def test_dead_primary_and_lost_disk_are_replaced(cluster):
     verify(cluster, writer)
     actions = {notice.get("action") for notice in leader.api("/v1/notices")["notices"]}
     assert {"add_learner", "promote"} <= actions and "add_voter" not in actions
+
+
+def test_only_the_primarys_host_creates_the_first_user(cluster):
+    cluster.bootstrap()
+    leader = cluster.leader()
+    with (
+        MongoClient(leader.ip, directConnection=True) as client,
+        pytest.raises(OperationFailure, match="requires auth"),
+    ):
+        client.test.numbers.insert_one({})
+
+    create = 'MongoClient(directConnection=True).admin.command("createUser", "app", pwd="pw", roles=["root"])'
+    leader.check(f"python3 -c 'from pymongo import MongoClient; {create}'")
+    with MongoClient(leader.ip, directConnection=True, username="app", password="pw") as client:
+        assert client.test.numbers.insert_one({}).acknowledged
+    cluster.wait_for_voters()
 
 
 def test_primary_leaves_for_good(cluster):

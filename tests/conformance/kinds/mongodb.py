@@ -25,7 +25,9 @@ class Server(Kind):
         host.commands["server"] += " --nounixsocket --wiredTigerCacheSizeGB 0.25 --quiet"
 
     def connect(self, host):
-        return MongoClient(host.ip, directConnection=True, w="majority", timeoutMS=5000, serverMonitoringMode="poll")
+        login = {"username": "__system", "password": self.secret, "authSource": "local"}
+        options = {"directConnection": True, "w": "majority", "timeoutMS": 5000, "serverMonitoringMode": "poll"}
+        return MongoClient(host.ip, **options, **login)
 
     def command(self, host, name, **arguments):
         with self.connect(host) as client:
