@@ -259,6 +259,20 @@ def test_volume_moves_to_a_new_host_and_keeps_its_ordinal(deploy, record_propert
 
 
 @pytest.mark.nightly
+def test_galera_admits_no_server_without_its_certificate(deploy):
+    deployment = deploy("galera")
+    creator = deployment.form()
+    handshake = creator.run(f"sleep 2 | openssl s_client -connect {creator.ip}:4567")
+    assert "certificate required" in handshake.text, handshake.text
+
+    deployment.terminate(creator)
+    successor = deployment.launch()
+    successor.edit("server", "/etc/mysql/galera.pem", "")
+    successor.start()
+    eventually(lambda: "MariaDB has exited" in successor.log("server"))
+    assert not successor.path("/var/lib/galera/data/test").exists()
+
+
 def test_galera_restarts_only_from_the_newest_data(deploy, record_property):
     deployment = deploy("galera")
     deployment.form()

@@ -1,6 +1,8 @@
 """MariaDB Galera through the script in examples/galera, with PyMySQL as the client."""
 
 import pymysql
+from cluster import documented
+from hosts import shell
 from kinds.example import Example
 
 # The hosts' disks are in memory.
@@ -11,7 +13,13 @@ class Server(Example):
     data_dir = "/var/lib/galera"
     errors = (AssertionError, OSError, pymysql.Error)
 
+    def __init__(self, cluster):
+        super().__init__(cluster)
+        command = documented("examples/galera/README.md", "## Create the certificate")
+        self.certificate = shell(f"cd {cluster.dir} && {command} cat galera.pem")
+
     def provision(self, host):
+        host.write("/etc/mysql/galera.pem", self.certificate)
         host.write("/etc/mysql/conf.d/small.cnf", SMALL)
         host.env["GALERA_OPTIONS"] = "gcache.size=8M"
 
