@@ -68,8 +68,7 @@ class Server(Kind):
                 "/etc/rabbitmq/inter-node.config", (REPO / "examples/rabbitmq-tls/inter-node.config").read_text()
             )
             host.env["RABBITMQ_CTL_ERL_ARGS"] = INTER_NODE_TLS
-        else:
-            host.write("/etc/rabbitmq/conf.d/user.conf", "default_user = app\ndefault_pass = change-me\n")
+        host.write("/etc/rabbitmq/conf.d/user.conf", "default_user = app\ndefault_pass = change-me\n")
 
     def node_name(self, host):
         return f"rabbit@{host.ip}"
