@@ -1,6 +1,6 @@
 # The agent's image: a static binary and the CA certificates. It is compiled for the architecture of the machine that builds it.
 # docs/how-to/get.md has the commands.
-FROM docker.io/library/rust:1.95.0-bookworm AS build
+FROM docker.io/library/rust:1.100.1-bookworm AS build
 WORKDIR /source
 # Further flags for cargo, such as "--no-default-features --features dns".
 ARG CARGO_FLAGS=

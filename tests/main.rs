@@ -1,10 +1,4 @@
 //! The agent's single integration test crate, which is linked once instead of once per file.
-#![expect(
-    clippy::unwrap_used,
-    clippy::panic,
-    clippy::print_stderr,
-    reason = "tests panic on errors and print diagnostics"
-)]
 
 mod agent;
 mod api;

@@ -54,7 +54,7 @@ jobs:
             --volume "$RUNNER_TEMP/micromamba/micromamba:/usr/local/bin/micromamba:ro" \
             --env CI --env COMMAND --env XDG_CACHE_HOME=/cache --env CARGO_HOME=/cache/cargo \
             --env CARGO_TARGET_DIR=/cache/chronik-agent/target \
-            rust:1.95.0-bookworm bash -ec 'git config --global safe.directory "*"; eval "$COMMAND"'
+            rust:1.100.1-bookworm bash -ec 'git config --global safe.directory "*"; eval "$COMMAND"'
       - name: Make the cache readable
         if: always()
         run: sudo chown -R "$USER" "$RUNNER_TEMP/cache"

@@ -14,7 +14,6 @@ mod store;
 
 use std::{
     collections::BTreeMap,
-    convert::Infallible,
     fmt::Display,
     fs,
     io::{self, Write},
@@ -34,8 +33,8 @@ use chronik_node::{
     node::{EndpointName, InvalidName},
 };
 use openraft::{
-    BasicNode, Raft,
-    error::{ClientWriteError, InitializeError, RaftError},
+    BasicNode,
+    errors::{ClientWriteError, InitializeError, RaftError},
 };
 use tokio::{
     net::TcpListener,
@@ -46,7 +45,7 @@ use tokio::{
 
 use self::{
     network::{Network, serve},
-    store::{KeyValue, LogStore, Put, State, StateMachine},
+    store::{LogStore, Put, Raft, State, StateMachine},
 };
 
 /// Timeout for the whole example. It normally takes about half a minute; the rest is headroom for a busy machine.
@@ -250,7 +249,7 @@ struct Server {
     /// The Raft node id. It is the member number that the agents assign, which is never reused.
     id: u16,
     handle: Handle,
-    raft: Raft<KeyValue>,
+    raft: Raft,
     state: watch::Receiver<State>,
     /// The agent, the Raft listener and the status reports. Dropping the set aborts them.
     tasks: JoinSet<Result<(), ExampleError>>,
@@ -454,7 +453,7 @@ pub(crate) enum ExampleError {
     #[error(transparent)]
     Status(#[from] HandleError<StatusRefused>),
     #[error("no decision: {0}")]
-    Undecided(#[from] HandleError<Infallible>),
+    Undecided(#[from] HandleError<!>),
     #[error(transparent)]
     Name(#[from] InvalidName),
     #[error("Raft: {0}")]

@@ -1,21 +1,23 @@
 //! Connects a Raft node to its agent: reports its status, and carries out the agent's steps.
 
+use std::time::Duration;
+
 use chronik_node::{
     Handle, HandleError, ReportedMember, ServerStatus, ServerStep, StatusRefused, StepAction,
     bootstrap::ClusterId,
 };
-use openraft::{BasicNode, ChangeMembers, Raft};
+use openraft::{BasicNode, ChangeMembers, async_runtime::watch::WatchReceiver as _};
 use tokio::sync::watch;
 
-use super::store::{KeyValue, State};
+use super::store::{Raft, State};
 
 /// Time without acknowledgements from a majority after which a leader no longer reports itself as one.
-const QUORUM_TIMEOUT_MS: u64 = 3_000;
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Runs until the agent stops or the server is removed from the cluster.
 pub(crate) async fn follow_agent(
     handle: Handle,
-    raft: Raft<KeyValue>,
+    raft: Raft,
     state: watch::Receiver<State>,
     cluster_id: ClusterId,
 ) -> Result<(), HandleError<StatusRefused>> {
@@ -39,8 +41,8 @@ pub(crate) async fn follow_agent(
 }
 
 /// Takes the members from the state machine, because Raft's metrics also show uncommitted changes.
-fn status(raft: &Raft<KeyValue>, state: &State) -> ServerStatus {
-    let metrics = raft.metrics().borrow().clone();
+fn status(raft: &Raft, state: &State) -> ServerStatus {
+    let metrics = raft.metrics().borrow_watched().clone();
     let members = state.members.nodes().map(|(id, node)| {
         let mut member = ReportedMember::new(id.to_string(), &node.addr);
         member.number = Some(*id);
@@ -48,8 +50,8 @@ fn status(raft: &Raft<KeyValue>, state: &State) -> ServerStatus {
         member
     });
     let has_quorum = metrics
-        .millis_since_quorum_ack
-        .is_none_or(|age| age < QUORUM_TIMEOUT_MS);
+        .last_quorum_acked
+        .is_none_or(|at| openraft::Instant::elapsed(&*at) < QUORUM_TIMEOUT);
     let mut status = ServerStatus::new(metrics.id.to_string(), members);
     if has_quorum {
         status.leader = metrics.current_leader.map(|id| id.to_string());
@@ -60,7 +62,7 @@ fn status(raft: &Raft<KeyValue>, state: &State) -> ServerStatus {
     status
 }
 
-async fn carry_out(raft: &Raft<KeyValue>, step: ServerStep) -> Result<(), String> {
+async fn carry_out(raft: &Raft, step: ServerStep) -> Result<(), String> {
     let id = step.number.ok_or("the step has no member number")?;
     let node = [(id, BasicNode::new(step.address))].into();
     let change = match (step.action, step.votes) {

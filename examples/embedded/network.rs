@@ -4,13 +4,12 @@
 use std::io;
 
 use openraft::{
-    BasicNode, OptionalSend, Raft, RaftNetwork, RaftNetworkFactory, Snapshot, SnapshotMeta, Vote,
-    error::{
-        Fatal, RPCError, RaftError, RemoteError, ReplicationClosed, StreamingError, Unreachable,
-    },
+    BasicNode, OptionalSend, RaftNetworkFactory, RaftNetworkV2,
+    errors::{RPCError, ReplicationClosed, StreamingError, Unreachable},
     network::RPCOption,
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
+        AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, StreamAppendError,
+        VoteRequest, VoteResponse,
     },
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -20,21 +19,21 @@ use tokio::{
     task::JoinSet,
 };
 
-use super::store::{KeyValue, State};
+use super::store::{KeyValue, Raft, Snapshot, SnapshotMeta, State, Vote};
 
 #[derive(Debug, Serialize, Deserialize)]
 enum Request {
     Append(AppendEntriesRequest<KeyValue>),
-    Vote(VoteRequest<u16>),
+    Vote(VoteRequest<KeyValue>),
     Snapshot {
-        vote: Vote<u16>,
-        meta: SnapshotMeta<u16, BasicNode>,
-        state: Box<State>,
+        vote: Vote,
+        meta: SnapshotMeta,
+        state: State,
     },
 }
 
 /// Serves requests from the other Raft nodes until the listener fails.
-pub(crate) async fn serve(listener: TcpListener, raft: Raft<KeyValue>) -> io::Result<()> {
+pub(crate) async fn serve(listener: TcpListener, raft: Raft) -> io::Result<()> {
     let mut open = JoinSet::new();
     loop {
         let (stream, _) = listener.accept().await?;
@@ -44,25 +43,31 @@ pub(crate) async fn serve(listener: TcpListener, raft: Raft<KeyValue>) -> io::Re
     }
 }
 
-async fn handle_connection(mut stream: TcpStream, raft: Raft<KeyValue>) -> io::Result<()> {
+async fn handle_connection(mut stream: TcpStream, raft: Raft) -> io::Result<()> {
     let mut bytes = Vec::new();
     stream.read_to_end(&mut bytes).await?;
+    // A node that has stopped closes the connection without a reply, and so counts as unreachable.
     let reply = match serde_json::from_slice(&bytes)? {
-        Request::Append(request) => serde_json::to_vec(&raft.append_entries(request).await),
-        Request::Vote(request) => serde_json::to_vec(&raft.vote(request).await),
-        Request::Snapshot { vote, meta, state } => serde_json::to_vec(
-            &raft
-                .install_full_snapshot(
-                    vote,
-                    Snapshot {
-                        meta,
-                        snapshot: state,
-                    },
-                )
-                .await,
-        ),
-    }?;
+        // Of the two types for a rejection, only `StreamAppendError` can be serialised.
+        Request::Append(request) => {
+            let reply = raft.append_entries(request).await;
+            encode(reply.map(|result| result.map_err(StreamAppendError::from)))?
+        }
+        Request::Vote(request) => encode(raft.vote(request).await)?,
+        Request::Snapshot { vote, meta, state } => {
+            let snapshot = Snapshot {
+                meta,
+                snapshot: state,
+            };
+            encode(raft.install_full_snapshot(vote, snapshot).await)?
+        }
+    };
     stream.write_all(&reply).await
+}
+
+fn encode(reply: Result<impl Serialize, impl ToString>) -> io::Result<Vec<u8>> {
+    let reply = reply.map_err(|error| io::Error::other(error.to_string()))?;
+    Ok(serde_json::to_vec(&reply)?)
 }
 
 /// Factory for clients of the other Raft nodes.
@@ -71,9 +76,8 @@ pub(crate) struct Network;
 impl RaftNetworkFactory<KeyValue> for Network {
     type Network = Remote;
 
-    async fn new_client(&mut self, target: u16, node: &BasicNode) -> Remote {
+    async fn new_client(&mut self, _target: u16, node: &BasicNode) -> Remote {
         Remote {
-            target,
             addr: node.addr.clone(),
         }
     }
@@ -81,12 +85,14 @@ impl RaftNetworkFactory<KeyValue> for Network {
 
 /// A client for one remote Raft node.
 pub(crate) struct Remote {
-    target: u16,
     addr: String,
 }
 
 impl Remote {
-    async fn call<T: DeserializeOwned>(&self, request: &Request) -> Result<T, Unreachable> {
+    async fn call<T: DeserializeOwned>(
+        &self,
+        request: &Request,
+    ) -> Result<T, Unreachable<KeyValue>> {
         self.exchange(request)
             .await
             .map_err(|error| Unreachable::new(&error))
@@ -100,48 +106,43 @@ impl Remote {
         stream.read_to_end(&mut bytes).await?;
         Ok(serde_json::from_slice(&bytes)?)
     }
-
-    fn remote_error<E: std::error::Error>(&self, error: E) -> RemoteError<u16, BasicNode, E> {
-        RemoteError::new(self.target, error)
-    }
 }
 
-type RaftRpcResult<T> = Result<T, RPCError<u16, BasicNode, RaftError<u16>>>;
+impl RaftNetworkV2<KeyValue> for Remote {
+    type SnapshotData = State;
 
-impl RaftNetwork<KeyValue> for Remote {
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<KeyValue>,
         _option: RPCOption,
-    ) -> RaftRpcResult<AppendEntriesResponse<u16>> {
-        let reply: Result<_, RaftError<u16>> = self.call(&Request::Append(request)).await?;
-        Ok(reply.map_err(|error| self.remote_error(error))?)
+    ) -> Result<AppendResult<KeyValue>, RPCError<KeyValue>> {
+        let reply: Result<_, StreamAppendError<KeyValue>> =
+            self.call(&Request::Append(request)).await?;
+        Ok(reply.map_err(AppendError::from))
     }
 
     async fn vote(
         &mut self,
-        request: VoteRequest<u16>,
+        request: VoteRequest<KeyValue>,
         _option: RPCOption,
-    ) -> RaftRpcResult<VoteResponse<u16>> {
-        let reply: Result<_, RaftError<u16>> = self.call(&Request::Vote(request)).await?;
-        Ok(reply.map_err(|error| self.remote_error(error))?)
+    ) -> Result<VoteResponse<KeyValue>, RPCError<KeyValue>> {
+        Ok(self.call(&Request::Vote(request)).await?)
     }
 
     async fn full_snapshot(
         &mut self,
-        vote: Vote<u16>,
+        vote: Vote,
         Snapshot {
             meta,
             snapshot: state,
-        }: Snapshot<KeyValue>,
+        }: Snapshot,
         cancelled: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
-    ) -> Result<SnapshotResponse<u16>, StreamingError<KeyValue, Fatal<u16>>> {
+    ) -> Result<SnapshotResponse<KeyValue>, StreamingError<KeyValue>> {
         let request = Request::Snapshot { vote, meta, state };
-        let reply: Result<_, Fatal<u16>> = tokio::select! {
-            closed = cancelled => return Err(closed.into()),
-            reply = self.call(&request) => reply?,
-        };
-        Ok(reply.map_err(|error| self.remote_error(error))?)
+        tokio::select! {
+            closed = cancelled => Err(closed.into()),
+            reply = self.call(&request) => Ok(reply?),
+        }
     }
 }

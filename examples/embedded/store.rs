@@ -1,19 +1,33 @@
 //! Implements the Raft log and the key-value state machine. Both are held in memory and do not survive a restart.
 
-use std::{collections::BTreeMap, fmt::Debug, ops::RangeBounds};
+use std::{
+    collections::BTreeMap,
+    fmt::{self, Debug},
+    io,
+    ops::RangeBounds,
+};
 
+use futures_util::{Stream, TryStreamExt as _};
 use openraft::{
-    BasicNode, Entry, EntryPayload, LogId, LogState, OptionalSend, RaftLogReader,
-    RaftSnapshotBuilder, Snapshot, SnapshotMeta, StorageError, StoredMembership, Vote,
-    storage::{LogFlushed, RaftLogStorage, RaftStateMachine},
+    EntryPayload, LogState, OptionalSend, RaftLogReader, RaftSnapshotBuilder, StoredMembership,
+    storage::{EntryResponder, IOFlushed, RaftLogStorage, RaftStateMachine},
+    type_config::alias,
 };
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 openraft::declare_raft_types!(
     /// The openraft type configuration for this cluster.
-    pub(crate) KeyValue: D = Put, R = (), NodeId = u16, Node = BasicNode, SnapshotData = State
+    pub(crate) KeyValue: D = Put, R = (), NodeId = u16
 );
+
+pub(crate) type Raft = openraft::Raft<KeyValue, StateMachine>;
+pub(crate) type Snapshot = alias::SnapshotOf<KeyValue, State>;
+pub(crate) type SnapshotMeta = alias::SnapshotMetaOf<KeyValue>;
+pub(crate) type Vote = alias::VoteOf<KeyValue>;
+type Entry = alias::EntryOf<KeyValue>;
+type LogId = alias::LogIdOf<KeyValue>;
+type Members = alias::StoredMembershipOf<KeyValue>;
 
 /// The state machine's only command: set a key to a value.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -22,22 +36,28 @@ pub(crate) struct Put {
     pub(crate) value: String,
 }
 
+impl fmt::Display for Put {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}={}", self.key, self.value)
+    }
+}
+
 /// In-memory storage for the Raft log and vote. The watch channel serves as a cell shared with log readers.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LogStore(watch::Sender<Log>);
 
 #[derive(Debug, Default)]
 struct Log {
-    vote: Option<Vote<u16>>,
-    entries: BTreeMap<u64, Entry<KeyValue>>,
-    purged: Option<LogId<u16>>,
+    vote: Option<Vote>,
+    entries: BTreeMap<u64, Entry>,
+    purged: Option<LogId>,
 }
 
 impl RaftLogReader<KeyValue> for LogStore {
     async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: R,
-    ) -> Result<Vec<Entry<KeyValue>>, StorageError<u16>> {
+    ) -> io::Result<Vec<Entry>> {
         Ok(self
             .0
             .borrow()
@@ -46,12 +66,16 @@ impl RaftLogReader<KeyValue> for LogStore {
             .map(|(_, entry)| entry.clone())
             .collect())
     }
+
+    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
+        Ok(self.0.borrow().vote)
+    }
 }
 
 impl RaftLogStorage<KeyValue> for LogStore {
     type LogReader = Self;
 
-    async fn get_log_state(&mut self) -> Result<LogState<KeyValue>, StorageError<u16>> {
+    async fn get_log_state(&mut self) -> io::Result<LogState<KeyValue>> {
         let log = self.0.borrow();
         let last = log.entries.last_key_value().map(|(_, entry)| entry.log_id);
         Ok(LogState {
@@ -64,37 +88,30 @@ impl RaftLogStorage<KeyValue> for LogStore {
         self.clone()
     }
 
-    async fn save_vote(&mut self, vote: &Vote<u16>) -> Result<(), StorageError<u16>> {
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         self.0.send_modify(|log| log.vote = Some(*vote));
         Ok(())
     }
 
-    async fn read_vote(&mut self) -> Result<Option<Vote<u16>>, StorageError<u16>> {
-        Ok(self.0.borrow().vote)
-    }
-
-    async fn append<I>(
-        &mut self,
-        entries: I,
-        done: LogFlushed<KeyValue>,
-    ) -> Result<(), StorageError<u16>>
+    async fn append<I>(&mut self, entries: I, done: IOFlushed<KeyValue>) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry<KeyValue>> + OptionalSend,
+        I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
         let entries = entries.into_iter().map(|entry| (entry.log_id.index, entry));
         self.0.send_modify(|log| log.entries.extend(entries));
-        done.log_io_completed(Ok(()));
+        done.io_completed(Ok(()));
         Ok(())
     }
 
-    async fn truncate(&mut self, from: LogId<u16>) -> Result<(), StorageError<u16>> {
+    async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
+        let is_kept = |index: u64| last.is_some_and(|last| index <= last.index);
         self.0
-            .send_modify(|log| log.entries.retain(|index, _| *index < from.index));
+            .send_modify(|log| log.entries.retain(|index, _| is_kept(*index)));
         Ok(())
     }
 
-    async fn purge(&mut self, to: LogId<u16>) -> Result<(), StorageError<u16>> {
+    async fn purge(&mut self, to: LogId) -> io::Result<()> {
         self.0.send_modify(|log| {
             log.entries.retain(|index, _| *index > to.index);
             log.purged = Some(to);
@@ -106,86 +123,77 @@ impl RaftLogStorage<KeyValue> for LogStore {
 /// The state produced by applying the committed entries. It is small, so a clone of it serves as the snapshot.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct State {
-    pub(crate) applied: Option<LogId<u16>>,
-    pub(crate) members: StoredMembership<u16, BasicNode>,
+    pub(crate) applied: Option<LogId>,
+    pub(crate) members: Members,
     pub(crate) values: BTreeMap<String, String>,
+}
+
+impl State {
+    fn apply(&mut self, entry: Entry) {
+        self.applied = Some(entry.log_id);
+        match entry.payload {
+            EntryPayload::Blank => {}
+            EntryPayload::Normal(Put { key, value }) => {
+                self.values.insert(key, value);
+            }
+            EntryPayload::Membership(voters) => {
+                self.members = StoredMembership::new(Some(entry.log_id), voters);
+            }
+        }
+    }
 }
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct StateMachine(pub(crate) watch::Sender<State>);
 
 impl RaftSnapshotBuilder<KeyValue> for StateMachine {
-    async fn build_snapshot(&mut self) -> Result<Snapshot<KeyValue>, StorageError<u16>> {
+    type SnapshotData = State;
+
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let state = self.0.borrow().clone();
         let meta = SnapshotMeta {
             last_log_id: state.applied,
             last_membership: state.members.clone(),
-            snapshot_id: state
-                .applied
-                .map_or_else(String::new, |applied| applied.to_string()),
         };
         Ok(Snapshot {
             meta,
-            snapshot: Box::new(state),
+            snapshot: state,
         })
     }
 }
 
 impl RaftStateMachine<KeyValue> for StateMachine {
+    type SnapshotData = State;
     type SnapshotBuilder = Self;
 
-    async fn applied_state(
-        &mut self,
-    ) -> Result<(Option<LogId<u16>>, StoredMembership<u16, BasicNode>), StorageError<u16>> {
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, Members)> {
         let state = self.0.borrow();
         Ok((state.applied, state.members.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<()>, StorageError<u16>>
+    async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry<KeyValue>> + OptionalSend,
-        I::IntoIter: OptionalSend,
+        S: Stream<Item = io::Result<EntryResponder<KeyValue>>> + Unpin + OptionalSend,
     {
-        let mut answers = Vec::new();
-        let entries = entries.into_iter();
-        self.0.send_modify(|state| {
-            for entry in entries {
-                state.applied = Some(entry.log_id);
-                match entry.payload {
-                    EntryPayload::Blank => {}
-                    EntryPayload::Normal(Put { key, value }) => {
-                        drop(state.values.insert(key, value))
-                    }
-                    EntryPayload::Membership(voters) => {
-                        state.members = StoredMembership::new(Some(entry.log_id), voters);
-                    }
-                }
-                answers.push(());
+        while let Some((entry, responder)) = entries.try_next().await? {
+            self.0.send_modify(|state| state.apply(entry));
+            if let Some(responder) = responder {
+                responder.send(());
             }
-        });
-        Ok(answers)
+        }
+        Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> Self {
         self.clone()
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> Result<Box<State>, StorageError<u16>> {
-        Ok(Box::default())
-    }
-
-    async fn install_snapshot(
-        &mut self,
-        _meta: &SnapshotMeta<u16, BasicNode>,
-        snapshot: Box<State>,
-    ) -> Result<(), StorageError<u16>> {
-        self.0.send_replace(*snapshot);
+    async fn install_snapshot(&mut self, _meta: &SnapshotMeta, snapshot: State) -> io::Result<()> {
+        self.0.send_replace(snapshot);
         Ok(())
     }
 
-    async fn get_current_snapshot(
-        &mut self,
-    ) -> Result<Option<Snapshot<KeyValue>>, StorageError<u16>> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         let is_empty = self.0.borrow().applied.is_none();
         if is_empty {
             Ok(None)

@@ -13,7 +13,7 @@ mod target;
 mod tests;
 mod zone;
 
-use std::{convert::Infallible, io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use chronik_os::accept_loop::{AcceptFailures, EvictionQueue};
 use socket2::Type;
@@ -62,7 +62,7 @@ impl DnsServer {
     }
 
     /// Answers queries until it is dropped.
-    pub(crate) async fn serve(self, handle: Handle) -> Infallible {
+    pub(crate) async fn serve(self, handle: Handle) -> ! {
         let about = handle.snapshot().about.clone();
         let reached_at = if self.addr.ip().is_unspecified() {
             about.advertised
@@ -93,7 +93,7 @@ fn bind_error(addr: SocketAddr, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("--dns {addr}: {error}; {need}"))
 }
 
-async fn serve_udp(socket: &UdpSocket, source: &ZoneSource) -> Infallible {
+async fn serve_udp(socket: &UdpSocket, source: &ZoneSource) -> ! {
     let mut buffer = vec![0; MAX_PAYLOAD.into()];
     loop {
         for _ in 0..UDP_BATCH {
@@ -115,7 +115,7 @@ async fn serve_udp(socket: &UdpSocket, source: &ZoneSource) -> Infallible {
 }
 
 /// Answers queries over TCP, with one task per connection. A connection ends on an error, a timeout or its eviction.
-async fn serve_tcp(listener: &TcpListener, source: &Arc<ZoneSource>) -> Infallible {
+async fn serve_tcp(listener: &TcpListener, source: &Arc<ZoneSource>) -> ! {
     let mut connections = JoinSet::new();
     let mut clients = EvictionQueue::default();
     let mut failures = AcceptFailures::default();

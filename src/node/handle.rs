@@ -11,7 +11,7 @@ mod request_methods;
 pub(crate) mod server_metrics;
 pub(crate) mod user_event_link;
 
-use std::{collections::BTreeSet, convert::Infallible, net::SocketAddr, sync::Arc, time::Instant};
+use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Instant};
 
 use chronik_core::{
     bootstrap::{
@@ -39,7 +39,7 @@ pub use self::{
 };
 
 /// The reply channel for a command that must be persisted. `R` is the error type if the command is rejected.
-pub type Reply<T, R = Infallible> = oneshot::Sender<Result<T, HandleError<R>>>;
+pub type Reply<T, R = !> = oneshot::Sender<Result<T, HandleError<R>>>;
 
 /// A request to the agent's event loop.
 #[derive(Debug)]
@@ -371,7 +371,7 @@ impl Handle {
     ///
     /// # Errors
     /// Fails if the agent stops first, or if the disk write fails.
-    pub async fn decision(&self) -> Result<Decision, HandleError<Infallible>> {
+    pub async fn decision(&self) -> Result<Decision, HandleError<!>> {
         let is_wait = |decision: &Decision| matches!(decision, Decision::Wait { .. });
         loop {
             let decided = self
@@ -409,7 +409,7 @@ impl Handle {
         // The report is repeated every few seconds, so one failed write does not lose it.
         self.send_command(|reply| Command::Attest { report, reply })
             .await
-            .map(|_: Result<(), HandleError<Infallible>>| ())
+            .map(|_: Result<(), HandleError<!>>| ())
     }
 
     /// Returns the current decision on how the local server should start, and records that the server has been given
@@ -420,7 +420,7 @@ impl Handle {
     pub async fn ask_decision(
         &self,
         server_id: Option<ServerId>,
-    ) -> Result<Decision, HandleError<Infallible>> {
+    ) -> Result<Decision, HandleError<!>> {
         self.send_command(|reply| Command::Ask { server_id, reply })
             .await?
     }
@@ -430,7 +430,7 @@ impl Handle {
     ///
     /// # Errors
     /// Fails if the agent has stopped or a needed write fails. The server must then not be started.
-    pub async fn begin(&self, report: ServerReport) -> Result<Decision, HandleError<Infallible>> {
+    pub async fn begin(&self, report: ServerReport) -> Result<Decision, HandleError<!>> {
         self.send_command(|reply| Command::Begin { report, reply })
             .await?
     }
@@ -439,7 +439,7 @@ impl Handle {
     ///
     /// # Errors
     /// Fails if the agent has stopped or the disk write fails.
-    pub async fn retract(&self) -> Result<(), HandleError<Infallible>> {
+    pub async fn retract(&self) -> Result<(), HandleError<!>> {
         self.send_command(|reply| Command::Retract { reply })
             .await?
     }

@@ -13,7 +13,7 @@ pub(crate) mod status;
 pub(crate) mod tls;
 pub(crate) mod turns;
 
-use std::{convert::Infallible, sync::Arc};
+use std::sync::Arc;
 
 use chronik_core::machine::Machine;
 use futures_util::{
@@ -51,7 +51,7 @@ pub(crate) struct OperatorTasks {
     /// Manages the local server's cluster. Without `--server`, it only checks whether voters have lost their data.
     pub(crate) reconciler: BoxFuture<'static, ()>,
     /// The other features, none of which stops the agent by ending.
-    pub(crate) watchers: BoxFuture<'static, Infallible>,
+    pub(crate) watchers: BoxFuture<'static, !>,
 }
 
 impl Operator {
@@ -130,11 +130,7 @@ impl Operator {
 }
 
 /// Runs the background tasks of all features concurrently. Some of them end early, but the first never does.
-async fn watch(
-    handle: Handle,
-    configuration: LiveConfig,
-    backup: Option<BackupTask>,
-) -> Infallible {
+async fn watch(handle: Handle, configuration: LiveConfig, backup: Option<BackupTask>) -> ! {
     let config = configuration.now().config.clone();
     let backup = backup.map(|task| Box::pin(task.run(handle.clone(), configuration.clone())));
     #[cfg(feature = "drivers")]

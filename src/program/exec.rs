@@ -233,9 +233,7 @@ async fn start_without_data_dir(
     args: &ExecArgs,
     waiting: &mut WaitProgress<'_, '_>,
 ) -> Result<End, CliError> {
-    let conditions;
-    let requester;
-    if args.what.decides() {
+    let (conditions, requester) = if args.what.decides() {
         let info: api::Info = waiting
             .retry(async || client.get_json("/v1/info").await)
             .await?;
@@ -246,19 +244,18 @@ async fn start_without_data_dir(
             "warning: no data directory is known, so a server that has lost its data may be \
              initialised again; name it with --attest DIR",
         );
-        conditions = args.what.then_bootstrap().collect();
+        let conditions = args.what.then_bootstrap().collect();
         // No later request announces the start, so this asks as the server itself. The agent then records a `bootstrap`
         // decision as it gives it.
-        requester = DecisionRequester::Server;
+        (conditions, DecisionRequester::Server)
     } else {
         // This command is not the server. It first waits out any quarantine, in which an agent holds back because its
         // state may be a copy from another host. It then asks as a launcher, so that the agent records no start.
         if let Outcome::TimedOut = clone::wait(client, None, waiting).await? {
             return Ok(End::Exit(Outcome::TimedOut));
         }
-        conditions = vec![args.what];
-        requester = DecisionRequester::Launcher(None);
-    }
+        (vec![args.what], DecisionRequester::Launcher(None))
+    };
 
     let mut last_response = None;
     for condition in conditions {

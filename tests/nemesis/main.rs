@@ -2,12 +2,6 @@
 //! them settle, and checks the recorded history. README.md explains how to read the output.
 //!
 //! Each program runs in its own process and namespaces, so nothing outlives it.
-#![expect(
-    clippy::unwrap_used,
-    clippy::panic,
-    clippy::print_stdout,
-    reason = "tests panic on errors and print diagnostics"
-)]
 
 #[path = "../support"]
 mod support {

@@ -5,7 +5,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    convert::Infallible,
     path::PathBuf,
     pin::pin,
     sync::Arc,
@@ -119,7 +118,7 @@ type PodList = Result<Arc<BTreeMap<String, Pod>>, DiscoverError>;
 /// A running watch. Dropping it stops the watch.
 pub(super) struct PodWatch {
     latest: watch::Receiver<Option<PodList>>,
-    _task: JoinSet<Infallible>,
+    _task: JoinSet<!>,
 }
 
 impl PodWatch {
@@ -151,7 +150,7 @@ impl PodWatch {
 }
 
 /// Publishes the pods or the last error in `latest`, and starts again with backoff whenever the watch ends.
-async fn run(query: PodQuery, latest: watch::Sender<Option<PodList>>) -> Infallible {
+async fn run(query: PodQuery, latest: watch::Sender<Option<PodList>>) -> ! {
     let mut delay = MIN_RETRY_DELAY;
     loop {
         let result = Box::pin(list_and_watch(&query, &latest)).await;

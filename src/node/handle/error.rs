@@ -1,7 +1,5 @@
 //! Defines the errors that a request to the agent can return.
 
-use std::convert::Infallible;
-
 /// The error returned once the agent has stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the agent has stopped")]
@@ -15,7 +13,7 @@ pub struct Unwritten(pub String);
 
 /// The reason why a request failed. `R` is the state machine's error type for rejecting it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum HandleError<R = Infallible> {
+pub enum HandleError<R = !> {
     /// The agent has stopped.
     #[error(transparent)]
     Stopped(#[from] Stopped),

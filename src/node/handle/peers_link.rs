@@ -1,7 +1,5 @@
 //! Carries the requests about the seats to the event loop.
 
-use std::convert::Infallible;
-
 use chronik_core::{
     bootstrap::DataLoss,
     succession::SeatReport,
@@ -24,7 +22,7 @@ pub(crate) enum PeersRequest {
         reply: Reply<(), NoPeers>,
     },
     IsReportPending {
-        reply: Reply<bool, Infallible>,
+        reply: Reply<bool, !>,
     },
     /// An operator's command to make this host the creator of the cluster.
     OrderCreation {
@@ -37,7 +35,7 @@ pub(crate) enum PeersRequest {
     },
     /// An operator's word that the former host of the local data no longer runs it.
     DeclareDataMoved {
-        reply: Reply<bool, Infallible>,
+        reply: Reply<bool, !>,
     },
 }
 
@@ -90,7 +88,7 @@ impl PeersLink {
     }
 
     /// Returns true if the local data has waited for this, and now takes its voter's place.
-    pub(crate) async fn declare_data_moved(&self) -> Result<bool, HandleError<Infallible>> {
+    pub(crate) async fn declare_data_moved(&self) -> Result<bool, HandleError<!>> {
         self.send(|reply| PeersRequest::DeclareDataMoved { reply })
             .await
     }

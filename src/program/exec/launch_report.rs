@@ -2,7 +2,7 @@
 //!
 //! `exec` lives exactly as long as its server, so the report needs no file, and outlasts a restart of the agent.
 
-use std::{convert::Infallible, time::Duration};
+use std::time::Duration;
 
 use chronik_node::api::{
     bootstrap::DecisionName,
@@ -67,17 +67,17 @@ pub(super) async fn watch(
     let (counter, latest_counter) = watch::channel(None);
     tokio::select! {
         purpose = repeat(report, seats, latest_counter, server, api) => purpose,
-        never = advance_counter(server, counter) => match never {},
+        never = advance_counter(server, counter) => never,
     }
 }
 
 /// Advances the counter in the data directory while the server runs, if its driver cannot tell how recent data is.
-async fn advance_counter(server: &LocalServer, counter: watch::Sender<Option<u64>>) -> Infallible {
+async fn advance_counter(server: &LocalServer, counter: watch::Sender<Option<u64>>) -> ! {
     if !server
         .flag()
         .is_some_and(|flag| flag.kind().properties().has_pinned_data)
     {
-        return std::future::pending().await;
+        std::future::pending::<!>().await;
     }
 
     loop {

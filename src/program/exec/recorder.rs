@@ -86,7 +86,7 @@ impl Recorder {
         ));
         tokio::select! {
             why = Box::pin(self.follow_agent(api)) => why,
-            never = absence => match never {},
+            never = absence => never,
             why = successor_watch => why,
         }
     }

@@ -2,7 +2,6 @@
 //! it is usually another user, or in another container.
 
 use std::{
-    convert::Infallible,
     ffi::{OsStr, OsString},
     io::{self, Write as _},
     os::{
@@ -124,7 +123,7 @@ pub(super) async fn run(
     mut supervised: Supervised,
     api: &ApiFlags,
     output: &mut Output<'_>,
-) -> io::Result<Infallible> {
+) -> io::Result<!> {
     check_program(server)?;
     if let Some(launch) = &mut supervised.launch
         && let Some(guard) = &supervised.server.start_guard
@@ -158,12 +157,12 @@ pub(super) async fn run(
     let companion = run_companion(supervised.companion.take());
     tokio::select! {
         status = server.supervise(supervised, api, output) => exit_like(status?),
-        never = relay => match never {},
-        never = companion => match never {},
+        never = relay => never,
+        never = companion => never,
     }
 }
 
-async fn run_companion(companion: Option<BoxFuture<'static, ()>>) -> Infallible {
+async fn run_companion(companion: Option<BoxFuture<'static, ()>>) -> ! {
     if let Some(companion) = companion {
         companion.await;
     }
@@ -211,7 +210,7 @@ impl Server {
                 true = Box::pin(has_started_badly(&server)), if bad_starts < MAX_BAD_STARTS => {
                     RestartCause::BadStart
                 }
-                never = renewal => match never {},
+                never = renewal => never,
                 stop_timeout = objection => RestartCause::Objection(stop_timeout),
                 job = space::watch(&server, api) => RestartCause::Defragmentation(job),
                 purpose = Box::pin(launch_report::watch(launch, seats, &server, api)) => RestartCause::Turn(purpose),
@@ -480,7 +479,7 @@ async fn await_signal(listeners: &mut [unix::Signal], wanted: &[Signal]) {
 }
 
 /// Replaces this process with `command`, which dies with `parent` as if the two were one process.
-pub(super) fn exec_child(parent: i32, command: &[OsString]) -> io::Result<Infallible> {
+pub(super) fn exec_child(parent: i32, command: &[OsString]) -> io::Result<!> {
     set_parent_process_death_signal(Some(Signal::KILL))?;
 
     // The signal is not sent for a parent that had already exited.
@@ -568,7 +567,7 @@ fn notification_socket(command: &mut Command) -> io::Result<Option<UnixDatagram>
 }
 
 /// Passes on only the signs of life, because any local user can write to the socket.
-async fn relay_notifications(socket: Option<UnixDatagram>) -> Infallible {
+async fn relay_notifications(socket: Option<UnixDatagram>) -> ! {
     let mut buffer = [0; 1024];
     while let Some(socket) = &socket
         && let Ok(length) = socket.recv(&mut buffer).await

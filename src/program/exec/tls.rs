@@ -1,6 +1,6 @@
 //! With `--tls-ca-file`, issues the server's certificate before it starts, and renews it while it runs.
 
-use std::{convert::Infallible, time::Duration};
+use std::time::Duration;
 
 use chronik_core::node::Endpoints;
 use chronik_node::api::bootstrap::DecisionName;
@@ -219,7 +219,7 @@ impl ServerTls {
         pid: u32,
         api: &ApiFlags,
         output: &mut Output<'_>,
-    ) -> Infallible {
+    ) -> ! {
         let mut needs_reload = false;
         let mut previous_findings = Vec::new();
         loop {

@@ -3,7 +3,7 @@
 //! The record is the content of the marker that `eject` leaves empty. Any other content, such as the line that releases
 //! 0.6.0 and 0.7.0 write, keeps the data in place whatever its log shows. Those releases treat the record in the same way.
 
-use std::{convert::Infallible, fs, io, sync::Arc, time::Duration};
+use std::{fs, io, sync::Arc, time::Duration};
 
 use chronik_rules::launch::unshared_writes::{ClusterHistory, LogPosition, UnsupervisedRun};
 use chronik_servers::launch::agentless_marker::{self, Marker};
@@ -35,10 +35,7 @@ pub(super) async fn record_start(server: &Arc<LocalServer>) {
 }
 
 /// Begins a run whenever the agent of the running server falls silent.
-pub(super) async fn watch(
-    server: Arc<LocalServer>,
-    mut is_silent: watch::Receiver<bool>,
-) -> Infallible {
+pub(super) async fn watch(server: Arc<LocalServer>, mut is_silent: watch::Receiver<bool>) -> ! {
     while is_silent.wait_for(|is_silent| *is_silent).await.is_ok() {
         let recording = record_absence(&server);
         let answer = async { is_silent.wait_for(|is_silent| !is_silent).await.is_ok() };

@@ -126,8 +126,11 @@ impl PaxosExplorer<'_> {
             servers: [0; 6],
             sent: [0; BIT_SET_WORDS],
         };
-        for server in 0..self.instance.servers {
-            start.servers[server] = self
+        for (server, state) in start.servers[..self.instance.servers]
+            .iter_mut()
+            .enumerate()
+        {
+            *state = self
                 .states
                 .intern(PaxosInstance::new(BootstrapRecord::empty(key(server))));
         }

@@ -1,6 +1,6 @@
 //! Resolves the host names in this agent's endpoints, so that the others can give their addresses in DNS.
 
-use std::{collections::BTreeSet, convert::Infallible, net::IpAddr, time::Duration};
+use std::{collections::BTreeSet, net::IpAddr, time::Duration};
 
 use chronik_core::view::{endpoint_ips, own_check::CHECK_INTERVAL};
 use futures_util::future::join_all;
@@ -32,7 +32,7 @@ pub(crate) async fn resolve_once(handle: &Handle) {
 }
 
 /// Follows the names as closely as a check does, because a restarted container may have another address.
-pub(crate) async fn keep_resolving(handle: Handle) -> Infallible {
+pub(crate) async fn keep_resolving(handle: Handle) -> ! {
     let mut changes = handle.channels.endpoint_checks.subscribe();
     loop {
         let has_names = resolve_all(&handle).await;

@@ -1,6 +1,6 @@
 //! Runs the checks of `--endpoint-check`, and passes their results to the event loop.
 
-use std::{convert::Infallible, io, sync::Arc, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use chronik_core::{
     membership::{
@@ -110,7 +110,7 @@ pub(crate) fn mark_draining(metadata: &mut Metadata) {
 }
 
 /// Runs the checks that are in effect. A reload does not interrupt those that it leaves unchanged.
-pub(crate) async fn run_checks(handle: Handle) -> Infallible {
+pub(crate) async fn run_checks(handle: Handle) -> ! {
     let mut changes = handle.channels.endpoint_checks.subscribe();
     let mut started = Vec::new();
     let mut running = FuturesUnordered::new();
@@ -136,12 +136,12 @@ async fn run_until_replaced(check: Arc<EndpointCheck>, handle: &Handle) {
     let mut changes = handle.channels.endpoint_checks.subscribe();
     tokio::select! {
         _ = changes.wait_for(|own| !own.contains(&check)) => {}
-        never = run_check(&check, handle) => match never {},
+        never = run_check(&check, handle) => never,
     }
 }
 
 /// Checks one endpoint for ever, and publishes whether it is passing or failing.
-async fn run_check(check: &Arc<EndpointCheck>, handle: &Handle) -> Infallible {
+async fn run_check(check: &Arc<EndpointCheck>, handle: &Handle) -> ! {
     let endpoint = &check.endpoint;
     let mut progress = OwnCheck::default();
     let mut announced = AnnouncedFailure::default();

@@ -1,6 +1,6 @@
 //! Finds out whether the agent could start again from the files that are on disk now.
 
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use tokio::{sync::watch, task::spawn_blocking, time::sleep};
 use tracing::subscriber::{NoSubscriber, with_default};
@@ -14,7 +14,7 @@ const INTERVAL: Duration = Duration::from_secs(10);
 
 /// Checks every `INTERVAL` whether the agent could start again, and stores the obstacle in `error` for the status, or
 /// `None` if there is none. Only a new error is logged. A check that panics counts as passed.
-pub(crate) async fn watch(sources: Sources, error: watch::Sender<Option<String>>) -> Infallible {
+pub(crate) async fn watch(sources: Sources, error: watch::Sender<Option<String>>) -> ! {
     let sources = Arc::new(sources);
     loop {
         sleep(INTERVAL).await;

@@ -81,7 +81,7 @@ impl ConfigReloader {
 
         loop {
             let (update, reply) = tokio::select! {
-                never = &mut file_check => match never {},
+                never = &mut file_check => never,
                 () = self.sighup.next() => (ConfigUpdate::reload(), None),
                 Some((update, reply)) = self.requests.recv() => (update, Some(reply)),
             };

@@ -1,6 +1,6 @@
 //! Runs the handlers of `--on`. Each has its own queue, and reads its events as lines of JSON on standard input.
 
-use std::{collections::VecDeque, convert::Infallible, time::Duration};
+use std::{collections::VecDeque, time::Duration};
 
 use chronik_core::{membership::ReservedTag, string_enum::StringEnum as _};
 use chronik_os::clock::now;
@@ -59,7 +59,7 @@ impl Handler {
 
     /// Runs the command on the queued events, one run at a time. Only a run with a state is repeated after a failure,
     /// because the other events may trigger an action.
-    async fn run(&self, handle: &Handle) -> Result<Infallible, Stopped> {
+    async fn run(&self, handle: &Handle) -> Result<!, Stopped> {
         let mut failed_states = VecDeque::<Event>::new();
         let mut retry_delay = MIN_RETRY_DELAY;
         let mut retry_at = now();
@@ -160,7 +160,7 @@ impl Handler {
     }
 }
 
-pub(crate) async fn run_hooks(handlers: Vec<Handler>, handle: Handle) -> Infallible {
+pub(crate) async fn run_hooks(handlers: Vec<Handler>, handle: Handle) -> ! {
     join_all(handlers.iter().map(|handler| handler.run(&handle))).await;
     std::future::pending().await
 }

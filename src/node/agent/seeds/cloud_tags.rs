@@ -1,10 +1,7 @@
 //! Keeps the host's zone, its region and the tags of `copy_tags` across restarts. Otherwise the host would leave the
 //! answers for those tags until the cloud has responded.
 
-use std::{
-    convert::Infallible,
-    path::{Path, PathBuf},
-};
+use std::path::{Path, PathBuf};
 
 use chronik_core::{escape::shown, machine::LAST_ZONE_TAG, membership::datacenter, node::Tags};
 
@@ -76,7 +73,7 @@ pub(crate) fn drop_unwanted(pollers: &[ProviderPoller], handle: &Handle) {
 pub(crate) fn store_changes(
     state_dir: PathBuf,
     handle: &Handle,
-) -> impl Future<Output = Infallible> + use<> {
+) -> impl Future<Output = !> + use<> {
     let mut changes = handle.channels.cloud_tags.subscribe();
 
     async move {

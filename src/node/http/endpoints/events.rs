@@ -3,7 +3,7 @@
 //! Apart from notices, events are the difference between the current state and the state last sent to the client. A
 //! slow client receives fewer, coalesced events, but never out of order.
 
-use std::{collections::VecDeque, convert::Infallible, sync::Arc, time::Duration};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use axum::{
     extract::State,
@@ -63,7 +63,7 @@ pub(crate) async fn get(
 
     let events = stream::unfold(subscriber, async |mut subscriber: SseSubscriber| {
         let event = subscriber.next().await?;
-        Some((Ok::<_, Infallible>(event), subscriber))
+        Some((Ok::<_, !>(event), subscriber))
     });
     let events = Sse::new(events).keep_alive(KeepAlive::new().interval(KEEP_ALIVE_INTERVAL));
 

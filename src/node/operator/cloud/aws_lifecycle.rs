@@ -8,10 +8,7 @@ mod heartbeat;
 mod launch_hook;
 mod report_rule;
 
-use std::{
-    convert::Infallible,
-    time::{Duration, Instant, SystemTime},
-};
+use std::time::{Duration, Instant, SystemTime};
 
 use chronik_providers::{Ec2Lifecycle, TerminationNotice};
 use tokio::time::sleep;
@@ -54,8 +51,8 @@ async fn watch_termination(handle: Handle, configuration: LiveConfig) {
         // does not end the wait.
         tokio::select! {
             () = Box::pin(handover::wait(&handle, &configuration)) => {}
-            never = Box::pin(heartbeat::send(&handle, &hook, WAITING_STATE, || handover::can_succeed(&handle))) => match never {},
-            never = watch_deadline(&handle, &instance) => match never {},
+            never = Box::pin(heartbeat::send(&handle, &hook, WAITING_STATE, || handover::can_succeed(&handle))) => never,
+            never = watch_deadline(&handle, &instance) => never,
         }
 
         match instance.complete_hook(&hook).await {
@@ -124,7 +121,7 @@ async fn poll_notice(
     clippy::disallowed_methods,
     reason = "the notice gives a wall-clock time"
 )]
-async fn watch_deadline(handle: &Handle, instance: &Ec2Lifecycle) -> Infallible {
+async fn watch_deadline(handle: &Handle, instance: &Ec2Lifecycle) -> ! {
     loop {
         if let Ok(Some(time)) = instance.spot_termination_time().await {
             let left = match humantime::parse_rfc3339(&time) {

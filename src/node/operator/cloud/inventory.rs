@@ -1,6 +1,6 @@
 //! Asks the platform for all its hosts when the state machine needs proof that most voters are gone.
 
-use std::{convert::Infallible, sync::Arc};
+use std::sync::Arc;
 
 use chronik_core::{
     membership::datacenter,
@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// Answers the state machine's requests for as long as the agent runs. It repeats one that has failed.
-pub(super) async fn serve(handle: Handle, configuration: LiveConfig) -> Infallible {
+pub(super) async fn serve(handle: Handle, configuration: LiveConfig) -> ! {
     let cloud = &handle.operator.cloud;
     let mut requests = cloud.inventory_request.subscribe();
 

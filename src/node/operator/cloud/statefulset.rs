@@ -1,6 +1,6 @@
 //! Derives the desired number of voters from the replicas of a Kubernetes StatefulSet (`--statefulset`).
 
-use std::{convert::Infallible, time::Duration};
+use std::time::Duration;
 
 #[cfg(feature = "k8s")]
 use chronik_providers::StatefulSet;
@@ -45,9 +45,9 @@ impl ReplicaReader {
 
 /// Passes on the replicas after each poll, unless they are zero. While the API server cannot be reached, the last known
 /// value applies. Without a `name` (`--statefulset`), it does nothing and never returns.
-pub(crate) async fn watch(name: Option<String>, publish: impl Fn(u32)) -> Infallible {
+pub(crate) async fn watch(name: Option<String>, publish: impl Fn(u32)) -> ! {
     let Some(name) = name else {
-        return std::future::pending().await;
+        std::future::pending::<!>().await;
     };
 
     let mut reader = ReplicaReader::new(&name);

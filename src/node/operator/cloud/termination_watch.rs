@@ -1,7 +1,7 @@
 //! Asks the cloud about the instances of members that are down, and passes the results to the event loop.
 //! [`chronik_rules::termination`] has the rules.
 
-use std::{collections::BTreeMap, convert::Infallible, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use chronik_core::{membership::Member, node::NodeId, succession::Departure};
 use chronik_os::clock::now;
@@ -96,7 +96,7 @@ fn departure_of(state: InstanceState) -> Option<Departure> {
 }
 
 /// Keeps the published terminations up to date for as long as the agent runs.
-pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) -> Infallible {
+pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) -> ! {
     let mut checks = InstanceChecks::default();
     let mut tracker = OwnInstanceTracker::default();
     let mut client = CloudClient::new(&configuration.now().config);
@@ -173,7 +173,7 @@ pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) -> Infallib
         };
         // The wait fails only once the agent has stopped, which leaves nothing to do.
         if checks.is_idle() && handle.wait_for(has_work).await.is_err() {
-            return std::future::pending().await;
+            std::future::pending::<!>().await;
         }
     }
 }

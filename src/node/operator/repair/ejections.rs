@@ -1,7 +1,6 @@
 //! Stores the ejections of other members, and makes this agent's own known before it stops.
 
 use std::{
-    convert::Infallible,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -34,7 +33,7 @@ pub(crate) fn restore(handle: &Handle, state_dir: &Path) {
 
 /// Writes the ejections whenever the event loop changes them, and retries a failed write. An ejected member is one that
 /// `eject` has taken from its agent. Its server starts unchecked, so the set must survive restarts.
-pub(crate) async fn watch(handle: Handle, state_dir: PathBuf) -> Infallible {
+pub(crate) async fn watch(handle: Handle, state_dir: PathBuf) -> ! {
     let repair = &handle.operator.repair;
     let mut changes = repair.state.subscribe();
     loop {

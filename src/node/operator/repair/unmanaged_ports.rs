@@ -2,7 +2,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    convert::Infallible,
     net::SocketAddr,
     time::Duration,
 };
@@ -24,7 +23,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The most seeds that are checked, so that a wide provider query does not become a port scan.
 const MAX_SEEDS: usize = 64;
 
-pub(crate) async fn watch(handle: Handle, config: &Config) -> Infallible {
+pub(crate) async fn watch(handle: Handle, config: &Config) -> ! {
     let mut changes = handle.operator.repair.state.subscribe();
     loop {
         Box::pin(refresh(&handle, config)).await;

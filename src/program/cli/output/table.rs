@@ -178,7 +178,7 @@ fn least_column_widths(rows: &[Vec<String>]) -> Vec<u16> {
 /// words to fit it.
 fn format_aligned(rows: &[Vec<String>], width: Option<u16>) -> String {
     let mut table = Table::new();
-    table.load_preset(presets::NOTHING);
+    table.load_style(presets::NOTHING);
     if let Some(width) = width {
         table
             .set_content_arrangement(ContentArrangement::Dynamic)

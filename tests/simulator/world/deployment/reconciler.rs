@@ -121,7 +121,7 @@ impl Deployment {
     }
 
     pub(super) fn submit(&mut self, operation: ChangeOperation, host: HostIndex, is_leaving: bool) {
-        let leaver = Some(host).filter(|_| is_leaving && !self.world.never_ran(host));
+        let leaver = (is_leaving && !self.world.never_ran(host)).then_some(host);
         let node = leaver.map_or(format!("n{host}"), |host| self.node_id(host).to_string());
         self.operator.commands.push(OperatorCommand {
             operation,

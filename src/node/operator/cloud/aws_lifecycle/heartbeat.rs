@@ -1,6 +1,6 @@
 //! Keeps a lifecycle hook from timing out while its instance waits for a copy of the data.
 
-use std::{convert::Infallible, time::Duration};
+use std::time::Duration;
 
 use chronik_providers::Ec2Lifecycle;
 use tokio::time::sleep;
@@ -16,7 +16,7 @@ pub(super) async fn send(
     hook: &str,
     state: &str,
     is_useful: impl Fn() -> bool,
-) -> Infallible {
+) -> ! {
     let attempts = Attempts {
         handle,
         action: format!("send a heartbeat for the lifecycle hook {hook}"),

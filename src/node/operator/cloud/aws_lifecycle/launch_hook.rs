@@ -26,7 +26,7 @@ pub(super) async fn watch(handle: &Handle, configuration: &LiveConfig) {
 
     tokio::select! {
         () = complete(handle, hook, config.server.is_some()) => {}
-        never = heartbeat::send(handle, hook, "Pending:Wait", || is_worth_waiting(handle)) => match never {},
+        never = heartbeat::send(handle, hook, "Pending:Wait", || is_worth_waiting(handle)) => never,
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! It also records the voters that the server has outlived, which decide whether it may rejoin after a recovery.
 
-use std::{convert::Infallible, path::Path, time::Duration};
+use std::{path::Path, time::Duration};
 
 use chronik_os::clock::now;
 use chronik_rules::{
@@ -21,10 +21,10 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Keeps the removal record and the outlived voters up to date for as long as the agent runs. It does nothing on an
 /// agent without `--server`.
-pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) -> Infallible {
+pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) -> ! {
     let config = configuration.now().config.clone();
     let Some(kind) = config.server.as_ref().map(ServerFlag::kind) else {
-        return std::future::pending().await;
+        std::future::pending::<!>().await;
     };
 
     let mut stored = outlived_voters::load(&config.state_dir);

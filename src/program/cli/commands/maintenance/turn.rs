@@ -198,7 +198,7 @@ pub(super) async fn run(
     let executed = tokio::select! {
         code = execute(args, interrupt.as_mut()) => code,
         // Repeating the request tells the agent that the command still runs.
-        never = renew(&client, &request) => match never {},
+        never = renew(&client, &request) => never,
     };
     let code = match executed {
         Ok(code) => code,
@@ -338,7 +338,7 @@ async fn await_end(client: &Client, output: &mut Output<'_>) -> Result<Outcome, 
 }
 
 /// Tells the agent that the command still runs. The command may itself restart the agent.
-async fn renew(client: &Client, request: &TurnRequest) -> std::convert::Infallible {
+async fn renew(client: &Client, request: &TurnRequest) -> ! {
     loop {
         sleep(POLL_INTERVAL).await;
         client.put::<TurnStatus>(PATH, request).await.ok();
