@@ -60,7 +60,7 @@ codes! {
         "Run `config reload` to see the error";
     StateUnsaved = "state_unsaved", "The agent cannot store a fact that guards the server's data",
         "Free space in `--state-dir`, or repair its disk";
-    CopiesMissing = "copies_missing", "The server in a seat has not reported data",
+    CopiesMissing = "copies_missing", "The server in a seat has not reported data, or fails its endpoint check",
         "Start it, and have it [report its data](../how-to/own-server.md) once it has a copy";
     CrashLoop = "crash_loop", "A server exits after each start",
         "Read the server's log";

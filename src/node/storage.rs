@@ -2,6 +2,7 @@
 
 pub mod api_token;
 pub mod cluster_record;
+pub(crate) mod data_dir_record;
 pub mod disk_space;
 pub(crate) mod drain_record;
 pub mod ejected_members;

@@ -83,15 +83,57 @@ fn data_keeps_its_seat_on_another_host_and_a_copy_is_refused() {
 #[test]
 fn server_that_has_lost_its_disk_joins_as_a_new_member() {
     let founders = start_founders();
-    create_cluster(founders.each_ref(), "");
+    let [dir, ..] = &create_cluster(founders.each_ref(), "");
+    wipe(dir);
 
-    let answer = take_seat(&founders[0], &TestDir::new());
+    let answer = take_seat(&founders[0], dir);
 
     assert_eq!(
         (&answer["seat"], &answer["ordinal"], &answer["create"]),
         (&json!(1), &json!(4), &json!(false))
     );
     wait_until_healthy(&founders[0]);
+}
+
+#[test]
+fn another_empty_directory_does_not_cost_the_data_its_seat() {
+    let founders = start_founders();
+    let [dir, ..] = &create_cluster(founders.each_ref(), "");
+    let wrong = TestDir::new();
+
+    for command in [
+        peers_command(&wrong),
+        format!(
+            "exec --attest {} -- echo {{{{ordinal}}}}",
+            wrong.0.display()
+        ),
+    ] {
+        let refused = run_cli_on(&founders[0], &command);
+        assert_eq!((refused.code, refused.stdout.as_str()), (1, ""));
+        assert!(refused.stderr.contains("data was in"), "{refused:?}");
+    }
+
+    assert_eq!(take_seat(&founders[0], dir)["ordinal"], 1);
+}
+
+#[test]
+fn refused_request_for_a_turn_leaves_no_mark() {
+    let founders = start_founders();
+    let [first, second, third] = &founders;
+    let _dirs = create_cluster([first, second, third], "");
+    wait_for_health(first, "caught-up", 200);
+    assert_succeeds(first, "drain");
+
+    for command in ["drain", "maintenance run --wait 1s -- true"] {
+        let refused = run_cli_on(second, command);
+        assert!(refused.stderr.contains("it is the turn of"), "{refused:?}");
+    }
+    assert_succeeds(first, "drain --cancel");
+
+    // A leftover request would get its mark as soon as the first of these has ended.
+    for _ in 0..2 {
+        assert_succeeds(third, "maintenance run --wait 20s -- true");
+    }
 }
 
 #[test]
@@ -511,6 +553,44 @@ fn exec_keeps_the_ordinal_of_data_that_outlives_its_agent() {
 }
 
 #[test]
+fn running_server_keeps_its_seat_when_its_agent_loses_its_state() {
+    let [first, second, mut old_agent] = start_founders();
+    let [_, _, dir] = create_cluster([&first, &second, &old_agent], "");
+    let [addr, seed] = [&old_agent, &first].map(|agent| {
+        let myself = agent.get("/v1/self").json();
+        myself["addr"].as_str().unwrap().to_owned()
+    });
+    let http = format!("--http={}", addr.replace(":7946", ":7947"));
+    let flags = ["--bootstrap-expect", "3", "--retry-join", &seed, &http];
+    old_agent.kill();
+    let mut old_agent = start("first-agent", &addr, &flags);
+
+    let path = dir.0.display().to_string();
+    let script = format!(
+        "echo {{{{ ordinal }}}} | tee {path}/running; while [ -e {path}/running ]; do sleep 0.1; done"
+    );
+    let line = ["exec", &http, "--attest", &path, "--", "sh", "-c", &script].map(str::to_owned);
+    let server = thread::spawn(move || run(line.iter().map(String::as_str)));
+    let running = dir.0.join("running");
+    poll_until(TIMEOUT, || {
+        running.exists().then_some(()).ok_or_else(String::new)
+    });
+
+    old_agent.kill();
+    let new_agent = start("second-agent", &addr, &flags);
+
+    poll_until(TIMEOUT, || {
+        let response = new_agent.get("/v1/peers?look=true");
+        let has_seat =
+            response.status() == 200 && response.json()["peers"][2]["name"] == "second-agent";
+        has_seat.then_some(()).ok_or(response.body)
+    });
+    assert_eq!(look_at_peers(&new_agent)["ordinal"], 3);
+    std::fs::remove_file(running).unwrap();
+    assert_eq!(server.join().unwrap().stdout, "3\n");
+}
+
+#[test]
 fn exec_needs_a_data_directory_to_create_the_cluster() {
     let agent = AgentProcess::start(&["--bootstrap-expect", "1"]);
 
@@ -632,6 +712,11 @@ fn create_cluster<const N: usize>(agents: [&AgentProcess; N], flags: &str) -> [T
         dir.file("data", "");
     }
     dirs
+}
+
+fn wipe(dir: &TestDir) {
+    std::fs::remove_dir_all(&dir.0).unwrap();
+    std::fs::create_dir(&dir.0).unwrap();
 }
 
 fn peers_command(dir: &TestDir) -> String {

@@ -86,12 +86,12 @@ impl Copies {
     pub fn check_going(&self, host: &Holder, going: Going) -> Result<(), MustStay> {
         let others = || self.holders.iter().filter(|other| other.id != host.id);
 
-        let staying = others().filter(|other| other.is_live && other.going.is_none());
-        if staying.count() <= self.holders.len() / 2 {
-            return Err(MustStay::QuorumNeeded);
-        }
         if let Some(other) = others().find_map(Holder::absence) {
             return Err(MustStay::OtherGoing(other));
+        }
+        let staying = others().filter(|other| other.is_live);
+        if staying.count() <= self.holders.len() / 2 {
+            return Err(MustStay::QuorumNeeded);
         }
         if !host.is_full {
             return Ok(());
@@ -198,7 +198,7 @@ mod tests {
             ("+d+++", both(Ok(()))),
             ("+", both(Err(MustStay::QuorumNeeded))),
             ("+d+", both(Err(MustStay::QuorumNeeded))),
-            ("+t+", both(Err(MustStay::QuorumNeeded))),
+            ("+t+", both(Err(MustStay::OtherGoing(in_turn())))),
             ("+ee", both(Err(MustStay::LastCopy))),
             ("+e+", both(Err(MustStay::CopyNeeded(empty())))),
             ("+c+", both(Err(MustStay::CopyNeeded(failing())))),

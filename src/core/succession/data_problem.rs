@@ -25,6 +25,8 @@ pub enum DataProblem {
         empty: Vec<String>,
         creator: Option<String>,
     },
+    /// Every seat is full, but an endpoint check of these hosts fails outside a turn.
+    FailingCopies(Vec<String>),
 }
 
 impl Seating<'_> {
@@ -38,7 +40,7 @@ impl Seating<'_> {
         let is_own_seat_full =
             self.seats.entry_of(self.me).is_some() && self.policy.is_full(&self.me);
         if facts.full_voter.is_some() || is_own_seat_full {
-            return self.missing_copies();
+            return self.missing_copies().or_else(|| self.failing_copies());
         }
         if facts.server.has_any_data() {
             return self
@@ -82,6 +84,15 @@ impl Seating<'_> {
                 }
             }
         }
+    }
+
+    fn failing_copies(&self) -> Option<DataProblem> {
+        let holders = self.copies().holders.into_iter();
+        let failing = holders
+            .filter(|holder| holder.is_live && holder.has_failing_check && holder.going.is_none());
+
+        let names = Vec::from_iter(failing.map(|holder| holder.name));
+        (!names.is_empty()).then_some(DataProblem::FailingCopies(names))
     }
 
     fn missing_copies(&self) -> Option<DataProblem> {

@@ -47,6 +47,9 @@ pub struct PeersRequest {
     /// True if the server has no data because its last start has written nothing. It then keeps its ordinal.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unwritten: bool,
+    /// The absolute path of the server's directory. An empty one is refused if the seat's data was in another.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data_dir: Option<String>,
 }
 
 /// The present or last holder of a seat.

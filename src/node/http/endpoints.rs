@@ -3,6 +3,7 @@
 pub(crate) mod bootstrap;
 pub(crate) mod clone;
 pub(crate) mod config;
+mod data_dir;
 pub(crate) mod discovery;
 pub(crate) mod drain;
 pub(crate) mod events;

@@ -57,7 +57,8 @@ pub(super) const VOTER_HOSTS: StateFile =
     file("voter-hosts.json", Pretty(1), Ignore, MoveAside, Fail);
 pub(super) const EJECTED: StateFile = file("ejected.json", Pretty(1), Ignore, Keep, UseReserve);
 pub(super) const SERVER_USER: StateFile = file("server-user.json", Compact(1), Ignore, Keep, Fail);
-const ALL: [StateFile; 21] = [
+pub(super) const DATA_DIR: StateFile = file("data-dir.json", Compact(1), Ignore, MoveAside, Fail);
+const ALL: [StateFile; 22] = [
     NODE,
     PEERS,
     PEER_IDS,
@@ -79,6 +80,7 @@ const ALL: [StateFile; 21] = [
     VOTER_HOSTS,
     EJECTED,
     SERVER_USER,
+    DATA_DIR,
 ];
 
 /// One file of the state directory, with the rules for reading and writing it.

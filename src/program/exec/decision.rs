@@ -1,6 +1,6 @@
 //! Gets the bootstrap decision, and renders the server's command from it.
 
-use std::{collections::BTreeMap, ffi::OsString, process::Command};
+use std::{collections::BTreeMap, ffi::OsString, path::Path, process::Command};
 
 use chronik_core::node::Endpoints;
 use chronik_core::succession::DataIdentity;
@@ -12,6 +12,7 @@ use chronik_servers::{
     launch::{
         config_file::RenderedConfigFile,
         data_dir::{DataDir, DataDirInspection},
+        seat_file,
         template::TemplateRenderer,
     },
     running_settings::Values,
@@ -20,7 +21,11 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::{running_settings, server_config::ServerConfigArgs};
-use crate::cli::{client::Client, error::CliError, output::wait_progress::WaitProgress};
+use crate::cli::{
+    client::{Client, ClientError, with_query},
+    error::CliError,
+    output::wait_progress::WaitProgress,
+};
 
 #[derive(Clone, Deserialize)]
 #[serde(try_from = "Value")]
@@ -28,6 +33,13 @@ pub(super) struct Decision {
     pub(super) response: BootstrapResponse,
     /// The same for templates, which may use the fields of a newer agent.
     pub(super) values: Value,
+}
+
+/// The data of a server that starts from its seat.
+#[derive(Clone, Copy)]
+pub(super) struct SeatData<'a> {
+    pub(super) dir: &'a Path,
+    pub(super) identity: Option<DataIdentity>,
 }
 
 /// The fields of `/v1/self` that `exec` needs, which every release has.
@@ -74,10 +86,22 @@ impl Decision {
     pub(super) async fn request(
         client: &Client,
         found: &DataDirInspection,
-        identity: Option<DataIdentity>,
+        seat: Option<SeatData<'_>>,
         begun: bool,
         waiting: &mut WaitProgress<'_, '_>,
     ) -> Result<Self, CliError> {
+        Ok(waiting
+            .retry(async || Self::request_once(client, found, seat, begun).await)
+            .await?)
+    }
+
+    /// Like [`Self::request`], without retries.
+    pub(super) async fn request_once(
+        client: &Client,
+        found: &DataDirInspection,
+        seat: Option<SeatData<'_>>,
+        begun: bool,
+    ) -> Result<Self, ClientError> {
         let request = ServerRequest {
             server_id: found.server_id.clone(),
             has_state: found.has_state,
@@ -91,22 +115,20 @@ impl Decision {
         };
 
         // A launcher announces each start itself, so the agent does not take a mere read of the decision for one.
-        let mut path = "/v1/server?launcher=true".to_owned();
+        let mut query = vec![("launcher", "true".to_owned())];
         // This is the cluster id in the server's previous configuration. It only guides `bootstrap adopt`.
         if let Some(id) = found.configured_cluster {
-            path += &format!("&configured_cluster={id}");
+            query.push(("configured_cluster", id.to_string()));
         }
-        if let Some(DataIdentity {
-            cluster_id,
-            ordinal,
-        }) = identity
-        {
-            path += &format!("&data_cluster={cluster_id}&data_ordinal={ordinal}");
+        if let Some(dir) = seat.and_then(|seat| seat_file::name_of_dir(seat.dir)) {
+            query.push(("data_dir", dir));
+        }
+        if let Some(identity) = seat.and_then(|seat| seat.identity) {
+            query.push(("data_cluster", identity.cluster_id.to_string()));
+            query.push(("data_ordinal", identity.ordinal.to_string()));
         }
 
-        Ok(waiting
-            .retry(async || client.put(&path, &request).await)
-            .await?)
+        client.put(&with_query("/v1/server", query), &request).await
     }
 
     pub(super) fn permission(&self) -> Permission {

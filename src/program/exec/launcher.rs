@@ -2,7 +2,7 @@
 
 use std::{ffi::OsString, mem, path::Path, process::Command, sync::Arc, time::Duration};
 
-use chronik_core::server_version::MinorVersion;
+use chronik_core::{server_version::MinorVersion, succession::DataIdentity};
 use chronik_node::api::{
     server_disk::{DiskReport, DiskVerdict},
     server_launch::LaunchReport,
@@ -23,7 +23,7 @@ use chronik_servers::{
 
 use super::{
     copied_data,
-    decision::{Decision, Node, Prepared},
+    decision::{Decision, Node, Prepared, SeatData},
     disk_report, launch_report,
     local_server::{LocalServer, Location},
     old_data::{self, OldDataCheck},
@@ -129,7 +129,7 @@ enum Next {
     End(End),
 }
 
-impl Launcher<'_, '_, '_> {
+impl<'a> Launcher<'a, '_, '_> {
     /// Repeats [`Self::step`] until the server may start or `exec` must exit.
     pub(super) async fn run(mut self) -> Result<End, CliError> {
         let mut opened: Option<Opened> = None;
@@ -349,7 +349,8 @@ impl Launcher<'_, '_, '_> {
         } else {
             None
         };
-        let decision = Decision::request(self.client, found, identity, begun, self.waiting).await?;
+        let seat = self.seat_data(identity);
+        let decision = Decision::request(self.client, found, seat, begun, self.waiting).await?;
         // Without a record to fall back on, failed requests are retried again. `Pending` means that the agent will
         // decide shortly, so it gets the whole `--agent-timeout` anew.
         if decision.assessment().revokes_record() || self.agent_timeout == AgentTimeout::Never {
@@ -359,6 +360,11 @@ impl Launcher<'_, '_, '_> {
             self.countdown.restart(self.waiting.elapsed());
         }
         Ok(decision)
+    }
+
+    fn seat_data(&self, identity: Option<DataIdentity>) -> Option<SeatData<'a>> {
+        let dir = self.dir;
+        self.uses_seat.then_some(SeatData { dir, identity })
     }
 
     /// Asks the agent for its settings, and derives the server's driver and directories without writing there.
@@ -802,8 +808,9 @@ impl Launcher<'_, '_, '_> {
         // This inspects the data one last time, and increments any start counter in the directory.
         let starting = server.data.record_start()?;
         let begun = true;
+        let seat = self.seat_data(identity);
         let mut last_decision =
-            Decision::request(client, &starting, identity, begun, self.waiting).await?;
+            Decision::request(client, &starting, seat, begun, self.waiting).await?;
         if !last_decision.allows_start() {
             return Ok(Next::Reopen);
         }

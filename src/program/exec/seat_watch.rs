@@ -1,10 +1,14 @@
-//! Notices when the seats would give a running server another command.
+//! Notices when the seats would give a running server another command, or when its agent has forgotten its seat.
 
 use chronik_servers::launch::template::{Syntax, TemplateRenderer};
 use serde_json::Value;
 
-use super::{local_server::LocalServer, seat};
-use crate::cli::client::Client;
+use super::{
+    decision::{Decision, SeatData},
+    local_server::LocalServer,
+    seat,
+};
+use crate::cli::client::{Client, ClientError};
 
 /// What a server's templates were rendered from.
 pub(super) struct SeatWatch {
@@ -32,12 +36,34 @@ impl SeatWatch {
 
     /// Returns true if the present seats render differently. An agent that does not answer changes nothing.
     pub(super) async fn has_new_command(&self, server: &LocalServer, client: &Client) -> bool {
-        let Ok(answer) = client.get_json("/v1/peers?look=true").await else {
-            return false;
+        let answer = match client.get_json("/v1/peers?look=true").await {
+            Ok(answer) => answer,
+            Err(ClientError::Refused { status: 503, .. }) => {
+                Box::pin(self.present_data(server, client)).await;
+                return false;
+            }
+            Err(_) => return false,
         };
 
         let [then, now] = [self.answer.clone(), answer].map(without_passing_state);
         then != now && is_new_command(&self.render(server, &then), &self.render(server, &now))
+    }
+
+    /// Reports the data again, because an agent without a seat may have lost its state.
+    async fn present_data(&self, server: &LocalServer, client: &Client) {
+        let data = SeatData {
+            dir: &server.dirs.dir,
+            identity: seat::identity(&self.answer),
+        };
+
+        if let Ok(found) = server.data.inspect()
+            && found.has_state
+        {
+            let begun = false;
+            Decision::request_once(client, &found, Some(data), begun)
+                .await
+                .ok();
+        }
     }
 
     fn render(&self, server: &LocalServer, answer: &Value) -> Vec<Option<String>> {

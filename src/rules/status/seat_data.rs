@@ -75,6 +75,11 @@ fn describe(problem: &DataProblem) -> Problem {
                 "start a server on a disk that has the data, on any host; only if no copy is left, run `chronik-agent bootstrap create` on one host that holds a seat, which starts an empty cluster",
             ).leading()
         }
+        DataProblem::FailingCopies(hosts) => {
+            let hosts = list(hosts);
+            let message = format!("the data on {hosts} is no complete copy, because an endpoint check fails there");
+            Problem::new(Code::CopiesMissing, None, message).with_fix(format!("wait if the server on {hosts} is starting or copying; otherwise read its log"))
+        }
         DataProblem::MissingCopies { empty, creator } => missing_copies(&list(empty), creator.as_deref()),
     }
 }

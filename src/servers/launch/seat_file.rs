@@ -80,6 +80,11 @@ fn parse(bytes: &[u8]) -> io::Result<DataIdentity> {
     Ok(stored.identity)
 }
 
+/// Returns the path under which the agent knows `dir`, however the user has spelt it.
+pub fn name_of_dir(dir: &Path) -> Option<String> {
+    Some(dir.canonicalize().ok()?.display().to_string())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -22,7 +22,7 @@ use last_report::LastReport;
 
 use super::{
     bootstrap::{cached_body, invalid_field, parse_field, to_api_bootstrap},
-    seat_requests,
+    data_dir, seat_requests,
 };
 use crate::{
     api::bootstrap as schema,
@@ -131,7 +131,9 @@ pub(crate) async fn handle_report(
                 cluster_id,
                 ordinal,
             }),
+        data_dir: query_value(&uri, "data_dir"),
     };
+    let is_launcher = origin.is_launcher;
     let request = read_json(&headers, body, SERVER_BODY_HINT).await?;
     let (decision, server_id) = record_report(api, request, origin).await?;
 
@@ -140,7 +142,7 @@ pub(crate) async fn handle_report(
         ..Status::clone(&api.handle.snapshot().founding)
     };
     let response = to_api_bootstrap(&bootstrap, &api.handle.snapshot());
-    Ok((response, (!origin.is_launcher).then_some(server_id)))
+    Ok((response, (!is_launcher).then_some(server_id)))
 }
 
 /// Answers a plain report of data that the agent already has, and records nothing. That is no change, so it is open to
@@ -167,11 +169,13 @@ pub(crate) async fn answer_if_repeated(api: &Api, request: Request) -> Option<Re
 }
 
 /// What a request says about a report, besides the report itself.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct ReportOrigin {
     pub(super) is_launcher: bool,
     pub(super) configured_cluster: Option<ClusterId>,
     pub(super) identity: Option<DataIdentity>,
+    /// The absolute path of the directory that a launcher has inspected.
+    pub(super) data_dir: Option<String>,
 }
 
 /// Checks and records the local server's report. Returns the decision for that server, and its id.
@@ -220,12 +224,22 @@ pub(super) async fn record_report(
 
     let may_use_seat = api.shared.driver.is_none() && (is_unnamed || origin.is_launcher);
     if may_use_seat {
+        if let Some(dir) = &origin.data_dir
+            && !report.has_state
+        {
+            data_dir::check_empty(api, dir).await?;
+        }
         let seat_report = SeatReport {
             report: report.clone(),
             identity: origin.identity,
             is_start: request.begun,
         };
         seat_requests::check_report(api, seat_report).await?;
+        if let Some(dir) = origin.data_dir
+            && (report.has_state || request.begun)
+        {
+            data_dir::remember(api, dir).await?;
+        }
     }
 
     // This comes first, so that no concurrent request sees the new report in the agent's state and the old one here.

@@ -93,6 +93,7 @@ pub(crate) async fn post(
     };
     let origin = ReportOrigin {
         identity,
+        data_dir: request.data_dir,
         ..ReportOrigin::default()
     };
     record_report(&api, report, origin).await?;

@@ -6,7 +6,7 @@ use chronik_core::{
     membership::check_results,
     mode::VoterSource,
     succession::{Going, MustStay},
-    turn::{HostTurn, RestartFacts},
+    turn::RestartFacts,
 };
 use chronik_os::clock::now;
 
@@ -26,13 +26,11 @@ pub(crate) async fn watch(handle: Handle) {
     let turns = &handle.operator.turns;
     let mut changes = turns.turn.subscribe();
 
-    while changes
-        .wait_for(|turn| HostTurn::needs_seat_marked(turn))
-        .await
-        .is_ok()
-    {
+    loop {
         let snapshot = handle.snapshot();
-        if let Some(me) = snapshot.myself() {
+        if turns.turn().needs_seat_marked()
+            && let Some(me) = snapshot.myself()
+        {
             let may_go = check(&snapshot).is_ok();
             let is_server_up = !check_results::has_failing_check(me);
             turns.turn.update(|turn| {
@@ -48,7 +46,17 @@ pub(crate) async fn watch(handle: Handle) {
         if handle.channels.seat_turn.send_replace(wanted) != wanted {
             handle.channels.refresh.notify_one();
         }
-        tokio::time::sleep(STEP_INTERVAL).await;
+
+        // The wait begins only once the event loop has been told that the request has ended.
+        if wanted.is_wanted {
+            tokio::time::sleep(STEP_INTERVAL).await;
+        } else if changes
+            .wait_for(|turn| turn.needs_seat_marked())
+            .await
+            .is_err()
+        {
+            return;
+        }
     }
 }
 

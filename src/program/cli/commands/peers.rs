@@ -137,10 +137,11 @@ async fn take_seat(client: &Client, dir: &Path, report_later: bool) -> Result<An
     let data = DataDir::generic(None, dir, &[], SERVER_NAME)?;
     let found = data.inspect()?;
     let request = if found.has_state {
-        report_of_data(seat_file::read(dir)?)
+        report_of_data(dir, seat_file::read(dir)?)
     } else {
         PeersRequest {
             unwritten: found.unwritten,
+            data_dir: seat_file::name_of_dir(dir),
             ..PeersRequest::default()
         }
     };
@@ -156,7 +157,7 @@ async fn take_seat(client: &Client, dir: &Path, report_later: bool) -> Result<An
     if !found.has_state && (peers.create || !report_later) {
         data.record_start()?;
         let _: Peers = client
-            .post_slow("/v1/peers", &report_of_data(Some(identity)))
+            .post_slow("/v1/peers", &report_of_data(dir, Some(identity)))
             .await?;
     }
     Ok(Answer {
@@ -165,11 +166,12 @@ async fn take_seat(client: &Client, dir: &Path, report_later: bool) -> Result<An
     })
 }
 
-fn report_of_data(identity: Option<DataIdentity>) -> PeersRequest {
+fn report_of_data(dir: &Path, identity: Option<DataIdentity>) -> PeersRequest {
     PeersRequest {
         has_state: true,
         cluster_id: identity.map(|identity| identity.cluster_id),
         ordinal: identity.map(|identity| identity.ordinal),
         unwritten: false,
+        data_dir: seat_file::name_of_dir(dir),
     }
 }
