@@ -86,12 +86,16 @@ impl Copies {
     pub fn check_going(&self, host: &Holder, going: Going) -> Result<(), MustStay> {
         let others = || self.holders.iter().filter(|other| other.id != host.id);
 
-        if let Some(other) = others().find_map(Holder::absence) {
-            return Err(MustStay::OtherGoing(other));
-        }
-        let staying = others().filter(|other| other.is_live);
+        // A host returns from its turn, so the turn is the reason to wait.
+        let staying = others().filter(|other| match other.going {
+            None => other.is_live,
+            Some(going) => going == Going::Temporarily,
+        });
         if staying.count() <= self.holders.len() / 2 {
             return Err(MustStay::QuorumNeeded);
+        }
+        if let Some(other) = others().find_map(Holder::absence) {
+            return Err(MustStay::OtherGoing(other));
         }
         if !host.is_full {
             return Ok(());
