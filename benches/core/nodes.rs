@@ -8,7 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use chronik_core::{
-    bootstrap::{self, BootstrapPolicy, BootstrapRecord, FounderExpectation, NodeRecord, SeedGate},
+    bootstrap::{self, BootstrapPolicy, BootstrapRecord, FounderExpectation, NodeRecord},
     gossip::{self, Backlog, DialError, Gossip, Settings, Timing, Transmit},
     machine::Machine,
     membership::{BootstrapSummary, Metadata},
@@ -210,7 +210,6 @@ pub(super) fn machine(size: usize, expect: NonZeroU16, now: Instant) -> Machine 
         terms: Some(FounderExpectation::Count(expect)),
         admission: BootstrapPolicy::Found,
         entry: bootstrap::ServerJoinMethod::Free,
-        seed_gate: SeedGate::Patient,
         directive_scope: bootstrap::DirectiveScope::Here,
         timing: bootstrap::BallotTiming::LAN,
     };

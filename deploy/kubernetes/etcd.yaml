@@ -257,8 +257,6 @@ spec:
           value: "3"
         - name: CHRONIK_AGENT_RETRY_JOIN
           value: provider=k8s label_selector="app=etcd"
-        - name: CHRONIK_AGENT_SEED_GATE
-          value: strict
         - name: CHRONIK_AGENT_SERVER
           value: etcd
         - name: CHRONIK_AGENT_ENDPOINT

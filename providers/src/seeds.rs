@@ -22,6 +22,8 @@ pub struct Seeds {
     pub coverage: Coverage,
     /// When the running instance at each address was launched, if the cloud says so.
     pub launched: BTreeMap<SocketAddr, SystemTime>,
+    /// The stopped instances that would otherwise be seeds, each with its id and the time of its first start.
+    pub stopped: BTreeMap<SocketAddr, (String, SystemTime)>,
     /// True if a query for IPv6 addresses has failed. That reduces the coverage only for a caller that can reach them.
     pub lacks_ipv6: bool,
 }

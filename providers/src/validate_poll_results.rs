@@ -200,6 +200,7 @@ fn check(seeds: Seeds, reach: Reach) -> Result<Seeds, String> {
         instances,
         mut coverage,
         launched,
+        stopped,
         lacks_ipv6,
     } = seeds;
     let listed = addrs.len();
@@ -265,6 +266,7 @@ fn check(seeds: Seeds, reach: Reach) -> Result<Seeds, String> {
         instances,
         coverage,
         launched,
+        stopped,
         lacks_ipv6,
     })
 }

@@ -64,7 +64,7 @@ pub use cluster::founder_expectation::{
 pub use cluster::initial_config::{ClusterId, Founder, InitialConfig, Override};
 pub use cluster::server_id::ServerId;
 pub use cluster::{Cluster, Voter, VoterName};
-pub use config::{BallotTiming, BootstrapPolicy, Config, SeedGate, ServerJoinMethod};
+pub use config::{BallotTiming, BootstrapPolicy, Config, ServerJoinMethod};
 pub use decision::admission_status::{AdmissionDelay, AdmissionStatus};
 pub use decision::instruction::{Conflict, Decision, Group, LocalServerRole};
 pub use decision::reason::list_format::{
@@ -757,6 +757,16 @@ impl Bootstrap {
     /// cluster's id, the version of its voter list, and whether it is running.
     pub fn cluster(&self) -> Option<&Cluster> {
         self.outcome.cluster.as_ref()
+    }
+
+    /// Returns the ids of the present and former clusters in the replicated state.
+    pub(crate) fn known_clusters(&self) -> impl Iterator<Item = ClusterId> {
+        self.paxos
+            .record()
+            .replicated_state
+            .initial_configs
+            .keys()
+            .copied()
     }
 
     /// Returns true if the server of a trusted node (an initial member, or a voter that one has listed) has listed the voters.

@@ -14,7 +14,7 @@ use std::{
 
 use self::provider_seeds::LastPoll;
 pub use self::provider_seeds::{
-    Gap, Listing, PollResult, ProviderSeeds, ProviderTraits, RunningInstance,
+    Gap, LaunchedInstance, Listing, PollResult, ProviderSeeds, ProviderTraits,
 };
 use crate::{
     bootstrap::{SeedCoverage, SeedListing},
@@ -31,6 +31,8 @@ pub(crate) struct Discovery {
     /// Empty if the caller sets the seeds directly.
     providers: Vec<Arc<ProviderSeeds>>,
     seeds: Seeds,
+    /// The stopped instances that are clearly older than this host. They are no seeds, but may hold a cluster's data.
+    stopped: Seeds,
     /// True while a provider has yet to return its first result.
     has_unheard_provider: bool,
 }
@@ -38,43 +40,35 @@ pub(crate) struct Discovery {
 impl Discovery {
     /// Replaces the state of all providers, given in the configured order.
     pub(crate) fn set_providers(&mut self, providers: &[Arc<ProviderSeeds>], now: Instant) {
-        let seeds = (1..).zip(providers).flat_map(|(number, provider)| {
+        let mut seeds = Vec::new();
+        let mut stopped = Vec::new();
+        for (number, provider) in (1..).zip(providers) {
             let name = provider.name();
             let label = format!("provider {name}, number {number} of `chronik-agent discovery`");
             let label = Arc::<str>::from(label);
-            provider.addrs().map(move |addr| (addr, label.clone()))
-        });
-        self.set_seeds(seeds, now);
+            seeds.extend(provider.addrs().map(|addr| (addr, label.clone())));
+            stopped.extend(
+                provider
+                    .older_stopped()
+                    .keys()
+                    .map(|addr| (*addr, label.clone())),
+            );
+        }
+        self.seeds = relist(&self.seeds, seeds.into_iter(), now);
+        self.stopped = relist(&self.stopped, stopped.into_iter(), now);
 
         self.providers = providers.to_vec();
         self.has_unheard_provider = providers.iter().any(|provider| !provider.has_answered());
     }
 
-    /// Replaces the seeds with a complete list of addresses, each with its provider's label. An address that is already
-    /// known keeps the time at which it was first listed.
+    /// Replaces the seeds with a complete list of addresses, each with its provider's label.
     pub(crate) fn set_seeds(
         &mut self,
         seeds: impl Iterator<Item = (SocketAddr, Arc<str>)>,
         now: Instant,
     ) {
         self.providers.clear();
-        let known = std::mem::take(&mut self.seeds);
-        // Most seeds have one provider. Sharing its set saves several megabytes per copy of a large list.
-        let mut only_provider = Arc::new(BTreeSet::new());
-
-        for (addr, label) in seeds {
-            if let Some(listing) = self.seeds.get_mut(&addr) {
-                Arc::make_mut(&mut listing.by).insert(label);
-                continue;
-            }
-
-            if !only_provider.contains(&label) {
-                only_provider = Arc::new(BTreeSet::from([label]));
-            }
-            let since = known.get(&addr).map_or(now, |known| known.since);
-            let by = only_provider.clone();
-            self.seeds.insert(addr, SeedListing { since, by });
-        }
+        self.seeds = relist(&self.seeds, seeds, now);
     }
 
     pub(crate) fn set_unheard_provider(&mut self, is_unheard: bool) {
@@ -87,6 +81,10 @@ impl Discovery {
 
     pub(crate) fn seeds(&self) -> &Seeds {
         &self.seeds
+    }
+
+    pub(crate) fn stopped(&self) -> &Seeds {
+        &self.stopped
     }
 
     /// Returns the listed addresses, if the last poll of every provider shows that it lists no others.
@@ -106,18 +104,29 @@ impl Discovery {
         Some(listed)
     }
 
+    pub(crate) fn has_inventory(&self) -> bool {
+        self.providers
+            .iter()
+            .any(|provider| provider.traits().is_inventory)
+    }
+
+    /// Returns true if every provider has returned its whole list in a poll that began at `since` or later.
+    pub(crate) fn is_complete_since(&self, since: Instant) -> bool {
+        self.providers
+            .iter()
+            .all(|provider| provider.is_complete_since(since))
+    }
+
     pub(crate) fn coverage(&self) -> SeedCoverage {
         let mut coverage = SeedCoverage::default();
         for provider in &self.providers {
-            coverage.is_first_poll_running |= provider.last_poll() == LastPoll::None;
             coverage.has_outage |= provider.has_outage();
-            coverage.is_outdated |= provider.has_answered() && provider.is_failing();
-            coverage.unresolved_since = coverage.unresolved_since.max(provider.unresolved_since());
+            coverage.has_failed_lookup |= provider.has_failed_lookup();
         }
         coverage
     }
 
-    /// Returns the addresses and ids of the running instances that are clearly older than this host, and that are
+    /// Returns the addresses and ids of the instances that are clearly older than this host, and that are stopped or
     /// unreachable at all their addresses.
     pub(crate) fn older_instances(
         &self,
@@ -137,6 +146,9 @@ impl Discovery {
         }
 
         unreachable.retain(|_, id| !reached.contains(&*id));
+        for provider in &self.providers {
+            unreachable.extend(provider.older_stopped().clone());
+        }
         unreachable
     }
 
@@ -146,6 +158,32 @@ impl Discovery {
         let shared = providers.filter(|provider| provider.traits().is_rationed);
         poll_schedule::announcement(shared.map(|provider| (provider.spec(), provider.is_failing())))
     }
+}
+
+/// Returns the listings of `seeds`. An address that is already `known` keeps the time at which it was first listed.
+fn relist(
+    known: &Seeds,
+    seeds: impl Iterator<Item = (SocketAddr, Arc<str>)>,
+    now: Instant,
+) -> Seeds {
+    let mut listed = Seeds::new();
+    // Most seeds have one provider. Sharing its set saves several megabytes per copy of a large list.
+    let mut only_provider = Arc::new(BTreeSet::new());
+
+    for (addr, label) in seeds {
+        if let Some(listing) = listed.get_mut(&addr) {
+            Arc::make_mut(&mut listing.by).insert(label);
+            continue;
+        }
+
+        if !only_provider.contains(&label) {
+            only_provider = Arc::new(BTreeSet::from([label]));
+        }
+        let since = known.get(&addr).map_or(now, |known| known.since);
+        let by = only_provider.clone();
+        listed.insert(addr, SeedListing { since, by });
+    }
+    listed
 }
 
 /// Returns how current each seed is. Gossip uses those times to tell whether a listing is about the node that is at an

@@ -75,6 +75,7 @@ use crate::{
     wire::{Gate, KeyChange, KeyState, Keyring},
 };
 
+pub(crate) use self::join::Affiliation;
 pub use self::{identity::future_epoch_check::is_far_ahead, join::SeedListings};
 
 /// The gossip state machine, which tracks cluster membership and detects failed members.
@@ -149,6 +150,26 @@ impl Gossip {
         let mut out = Vec::new();
         self.parts.joining.set_listings(listings, &mut out);
         self.run_actions(out, now);
+    }
+
+    /// Records this node's cluster, which decides whether it exchanges members with an unknown node.
+    pub(crate) fn set_affiliation(&mut self, affiliation: Affiliation) {
+        self.parts.joining.set_affiliation(affiliation);
+    }
+
+    /// Returns when the last poll that returned `seed` began.
+    pub(crate) fn listed_at(&self, seed: SocketAddr) -> Option<Instant> {
+        self.parts.joining.listed_at(seed)
+    }
+
+    /// Returns the seeds at which the node `id` has answered, although it advertises another address.
+    pub(crate) fn aliases_of(&self, id: NodeId) -> impl Iterator<Item = SocketAddr> {
+        self.parts.joining.aliases_of(id)
+    }
+
+    /// Returns true if [`Self::aliases_of`] has gained an address since the last call.
+    pub(crate) fn take_alias_news(&mut self) -> bool {
+        self.parts.joining.take_alias_news()
     }
 
     /// Returns true if, since the last call, an unknown node has answered at a seed whose listing may be outdated. The
@@ -284,6 +305,12 @@ impl Gossip {
     #[cfg(feature = "simulation")]
     pub fn ignore_starvation(&mut self) {
         self.parts.timers.starvation().disable();
+    }
+
+    /// Makes this node exchange members with any cluster, as a mutant for simulations.
+    #[cfg(feature = "simulation")]
+    pub fn ignore_lineage(&mut self) {
+        self.parts.joining.ignore_lineage();
     }
 
     /// Names the members that make up the quorum, which are probed first if many members fail.
@@ -1064,6 +1091,15 @@ mod tests {
         let renewed = node.me().with_generation(node.me().epoch(), 1);
         node.parts.swim.change_identity(renewed);
         node.parts.dispatch(now);
+        node.handle_reply(exchange, Ok(&mut answer.to_vec()), now);
+
+        // The answer has named an earlier generation, so the exchange of states follows.
+        let Dial {
+            exchange, frame, ..
+        } = node.poll_dial().unwrap();
+        let answer = node
+            .handle_request(node.me().addr(), &mut frame.to_vec(), now)
+            .unwrap();
         node.handle_reply(exchange, Ok(&mut answer.to_vec()), now);
 
         // The join ends without a `DuplicateId` event, and the node recognises the address as its own.

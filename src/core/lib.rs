@@ -14,6 +14,7 @@ pub mod escape;
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod gossip;
+pub mod key_rollout;
 pub mod machine;
 pub mod membership;
 pub mod membership_rpc;
@@ -34,6 +35,7 @@ mod state_search;
 pub mod string_enum;
 #[expect(missing_docs, reason = "internal; some names need no comment")]
 pub mod succession;
+pub mod trust;
 #[expect(missing_docs, reason = "internal; some names need no comment")]
 pub mod turn;
 #[expect(missing_docs, reason = "internal; some names need no comment")]

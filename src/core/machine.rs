@@ -13,6 +13,7 @@ mod refresh_schedule;
 mod rpc_dispatch;
 mod seat_requests;
 mod server_liveness;
+mod trusted_members;
 mod view_refresh;
 mod voter_succession;
 
@@ -61,6 +62,7 @@ use crate::{
         Intent, InventoryRequest, Participation, Succession, SuccessionMessage, SuccessionRecord,
         SuccessionRequest,
     },
+    trust::Trust,
     wire::{EncryptionStatus, KeyChange, KeyState, Keyring},
 };
 
@@ -94,6 +96,8 @@ pub struct Machine {
     /// State of the membership RPC, through which agents coordinate changes to the servers' cluster configuration.
     rpc: MembershipRpc,
     voters: VoterState,
+    /// `None` if every member is trusted.
+    trust: Option<Trust>,
     /// Events waiting to be polled by the caller.
     events: VecDeque<Event>,
 }
@@ -174,6 +178,7 @@ impl Machine {
                 succession,
                 roster: Roster::default(),
             },
+            trust: None,
             events: VecDeque::new(),
         };
         for (id, member) in machine.membership.members.clone() {
@@ -279,6 +284,7 @@ impl Machine {
     fn apply_seeds(&mut self, now: Instant) {
         let addrs = self.seeds.discovery.seeds().keys().copied();
         self.gossip.set_seeds(addrs, now);
+        self.request_trust_review();
         self.refresh_tracker.force_refresh();
     }
 
@@ -293,7 +299,7 @@ impl Machine {
     }
 
     /// Makes bootstrap wait for both IPv4 and IPv6 seeds, instead of only those in this node's address family. Used
-    /// when the socket supports both, because `--seed-gate strict` requires a response from every reachable address.
+    /// when the socket supports both, because a bootstrap requires a response from every reachable address.
     pub fn await_both_families(&mut self) {
         self.seeds.wait.both_families = true;
     }
@@ -657,8 +663,12 @@ impl Machine {
 
     /// Passes a peer's message to the protocol that it belongs to: the succession, the membership RPC or bootstrap.
     fn handle_peer_message(&mut self, from: NodeId, bytes: &[u8], now: Instant) {
+        let is_trusted = self.trusts_sender(from, now);
         if let Some(message) = SuccessionMessage::decode(bytes) {
-            return self.handle_succession_message(from, message, now);
+            if is_trusted || message.only_reads() {
+                self.handle_succession_message(from, message, now);
+            }
+            return;
         }
 
         let own_status = rpc_dispatch::own_status_report(&self.bootstrap, &self.server, now);
@@ -679,7 +689,10 @@ impl Machine {
             }
             // The message is not one of the membership RPC, so it can only be for bootstrap.
             RpcDispatch::Foreign => match self.bootstrap.open(from, bytes) {
-                Ok(message) => self.handle_bootstrap_message(from, &message, now),
+                Ok(message) if is_trusted || message.body.only_reads() => {
+                    self.handle_bootstrap_message(from, &message, now);
+                }
+                Ok(_) => tracing::debug!(%from, "bootstrap message of an untrusted member refused"),
                 Err(error) => tracing::debug!(%from, %error, "bootstrap message refused"),
             },
         }

@@ -7,6 +7,7 @@ pub mod former_id;
 pub mod held_back;
 mod metadata;
 mod reserved_tag;
+pub mod standing;
 
 use std::{
     collections::BTreeMap,

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
+pub(crate) use self::duty::polls_for_others;
 use self::duty::{Duty, PollGroup};
 pub use self::duty::{PollView, announcement};
 
@@ -40,6 +41,9 @@ const UNLISTED_INTERVAL: (Duration, Duration) =
 const UNLISTED_BACKOFF_DIVISOR: u32 = 4;
 /// Time after which it stops hurrying, because it may never be listed. It has made about 20 calls by then.
 const UNLISTED_TIMEOUT: Duration = Duration::from_mins(5);
+
+/// Time for which an agent on standby leaves an unlisted member to those that poll for it.
+const AWAIT_VOUCHER: Duration = Duration::from_secs(10);
 
 /// The intervals at which a provider wants to be polled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -84,6 +88,7 @@ pub struct PollSchedule {
     group: PollGroup,
     rng: StdRng,
     duty: Duty,
+    is_voter: bool,
     last: Option<Poll>,
     /// `None` between a poll and the next view.
     next: Option<Instant>,
@@ -95,8 +100,10 @@ pub struct PollSchedule {
     /// Number of seeds and voters that were down in the last view.
     losses: usize,
     first_poll_at: Option<Instant>,
-    /// The time of an additional poll, which looks for this host's own instance.
+    /// The time of an additional poll, which looks for this host's own instance or for a new member's.
     extra: Option<Instant>,
+    /// The arrival of the unlisted member for which `extra` was planned.
+    awaited_arrival: Option<Instant>,
 }
 
 impl PollSchedule {
@@ -106,6 +113,7 @@ impl PollSchedule {
             group: PollGroup::of(spec),
             rng: StdRng::seed_from_u64(seed),
             duty: Duty::Searching,
+            is_voter: false,
             last: None,
             next: None,
             attempts: 0,
@@ -113,6 +121,7 @@ impl PollSchedule {
             losses: 0,
             first_poll_at: None,
             extra: None,
+            awaited_arrival: None,
         }
     }
 
@@ -164,12 +173,18 @@ impl PollSchedule {
         let duty = view.duty(shared_group, !last.has_succeeded(), now);
         let previous_duty = std::mem::replace(&mut self.duty, duty);
 
+        self.is_voter = view.is_voter;
+
         let losses = view.losses();
         let has_new_loss = losses > self.losses;
         self.losses = losses;
 
-        if self.extra.is_none() {
-            self.extra = self.extra_poll(&last, view);
+        let arrival = view.last_unlisted_arrival();
+        if self.extra.is_none() || arrival != self.awaited_arrival {
+            let own = self.extra_poll(&last, view);
+            let other = arrival.and_then(|at| self.poll_for_newcomer(at, &last, view));
+            self.extra = own.into_iter().chain(other).min();
+            self.awaited_arrival = arrival;
         }
 
         let Some(planned) = self.next else {
@@ -205,12 +220,12 @@ impl PollSchedule {
     }
 
     /// Brings the next poll forward to `at`, as far as the provider allows. An agent on standby leaves that to the
-    /// others, and a failing provider keeps its backoff.
+    /// others unless it is a voter, and a failing provider keeps its backoff.
     fn poll_early(&mut self, at: Instant) {
         let Some(last) = self.last else { return };
         let Some(planned) = self.next else { return };
 
-        let is_on_standby = matches!(self.duty, Duty::Standby { .. });
+        let is_on_standby = matches!(self.duty, Duty::Standby { .. }) && !self.is_voter;
         if last.has_succeeded() && !is_on_standby {
             self.next = Some(planned.min(at).max(last.next_allowed()));
         }
@@ -218,9 +233,48 @@ impl PollSchedule {
 
     /// Returns when to look for this host's instance again, if it is a new server that the platform does not list yet.
     fn extra_poll(&mut self, last: &Poll, view: &PollView<'_>) -> Option<Instant> {
-        let waited = last.ended.duration_since(self.first_poll_at?);
         let may_appear = last.is_unlisted && last.outcome != PollOutcome::Failed;
-        if !may_appear || waited >= UNLISTED_TIMEOUT || !view.may_vote() {
+        if !may_appear || !view.may_vote() {
+            return None;
+        }
+        self.retry_unlisted(self.first_poll_at?, last, view)
+    }
+
+    /// Returns when to look for a member that has `arrived` without being listed. It cannot act until then.
+    fn poll_for_newcomer(
+        &mut self,
+        arrived: Instant,
+        last: &Poll,
+        view: &PollView<'_>,
+    ) -> Option<Instant> {
+        if !last.has_succeeded() {
+            return None;
+        }
+
+        match self.duty {
+            Duty::Standby { group_size } => {
+                let overdue_at = arrived + AWAIT_VOUCHER;
+                let spread = self.random((Duration::ZERO, FIRST_POLL_SPREAD * group_size));
+                (last.began < overdue_at).then_some(overdue_at + spread)
+            }
+            Duty::Polling if last.began < arrived => {
+                Some(arrived.max(last.ended + UNLISTED_INTERVAL.0))
+            }
+            Duty::Polling | Duty::Searching => self
+                .retry_unlisted(arrived, last, view)
+                .map(|at| at.max(arrived)),
+        }
+    }
+
+    /// Returns when to look again for a host that has been unlisted `since` that time.
+    fn retry_unlisted(
+        &mut self,
+        since: Instant,
+        last: &Poll,
+        view: &PollView<'_>,
+    ) -> Option<Instant> {
+        let waited = last.ended.saturating_duration_since(since);
+        if waited >= UNLISTED_TIMEOUT {
             return None;
         }
 

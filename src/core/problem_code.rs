@@ -118,6 +118,8 @@ codes! {
         "If this persists, check that the voters' agents have `--server` and are reachable";
     IncompatibleVersion = "incompatible_version", "A server's version is too old or too new for the cluster",
         "Install an accepted version";
+    KeyPending = "key_pending", "Some agents have a new gossip key, which they use only once every member has it",
+        "[Restart the other agents](../how-to/network.md#add-a-key-to-a-running-cluster) with that key";
     LeaderAgentDown = "leader_agent_down", "The leader has no agent. Usually the `cause` of `agent_down`",
         "Start that agent";
     LeavePending = "leave_pending", "This host has asked to leave permanently, but its server cannot be removed yet",
@@ -134,6 +136,8 @@ codes! {
         "Start it, or run `forget NODE` if it is permanently gone";
     MemberUnreachable = "member_unreachable", "A member's messages arrive, but nothing reaches it at its advertised address. This degrades the cluster if its failure would",
         "Correct its `--advertise`, or open its gossip port";
+    MemberUnlisted = "member_unlisted", "Gossip has no key, and no provider lists a member. A new one is ignored",
+        "If it belongs to this deployment, [have it trusted](../security.md#trust-without-a-key). Otherwise stop its agent";
     MemberUnresponsive = "member_unresponsive", "An agent is suspected, or keeps being suspected",
         "If this persists, check its network and CPU load";
     MixedVersions = "mixed_versions", "The members run different versions of the server",

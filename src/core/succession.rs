@@ -149,6 +149,10 @@ impl SuccessionMessage {
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         minicbor::decode(bytes).ok().map(Self)
     }
+
+    pub(crate) fn only_reads(&self) -> bool {
+        matches!(self.0, Envelope::Inquiry(_))
+    }
 }
 
 /// The succession's state machine.

@@ -10,6 +10,7 @@ mod stranded;
 // What an instance starts from.
 mod address;
 mod configuration;
+mod pending_key;
 mod quarantine;
 mod seeds;
 mod state;

@@ -358,8 +358,6 @@ fn admission(flags: &ConfigBuilder, node: &NodeName) -> BootstrapPolicy {
 
 #[cfg(test)]
 mod tests {
-    use chronik_core::bootstrap::SeedGate;
-
     use super::*;
 
     fn host() -> Host {
@@ -403,13 +401,6 @@ mod tests {
             BootstrapPolicy::Found,
             "the agent may found a new cluster"
         );
-    }
-
-    #[test]
-    fn founders_can_be_combined_with_a_strict_seed_gate() {
-        let config = config_from_flags([("founders", UUID), ("seed-gate", "strict")]).unwrap();
-
-        assert_eq!(config.seed_gate, SeedGate::Strict);
     }
 
     #[test]

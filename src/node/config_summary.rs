@@ -1,9 +1,6 @@
 //! Formats the effective configuration for `--check`.
 
-use chronik_core::{
-    bootstrap::{BootstrapPolicy, SeedGate},
-    string_enum::StringEnum as _,
-};
+use chronik_core::{bootstrap::BootstrapPolicy, string_enum::StringEnum as _};
 
 use crate::{
     config::Config,
@@ -158,11 +155,6 @@ fn describe_profile(config: &Config) -> String {
 
 /// Describes when, and with which servers, this agent would bootstrap a cluster.
 fn describe_bootstrap(config: &Config) -> String {
-    let gate = match config.seed_gate {
-        // A silent seed only delays the bootstrap until a timeout, so it is no condition.
-        SeedGate::Patient => "",
-        SeedGate::Strict => ", and every seed has answered",
-    };
     let overruled = match config.bootstrap_expect {
         Some(expect) => format!(", regardless of --bootstrap-expect {expect}"),
         None => String::new(),
@@ -175,10 +167,13 @@ fn describe_bootstrap(config: &Config) -> String {
         }
         (BootstrapPolicy::Found, Some(founders), _) => {
             let ids: Vec<String> = founders.ids().iter().map(ToString::to_string).collect();
-            format!("once these servers are present{gate}: {}", ids.join(", "))
+            format!(
+                "once these servers are present, and every seed has answered: {}",
+                ids.join(", ")
+            )
         }
         (BootstrapPolicy::Found, None, Some(expect)) => {
-            format!("once {expect} servers are present{gate}")
+            format!("once {expect} servers are present, and every seed has answered")
         }
         (BootstrapPolicy::Found, None, None) => "never: --bootstrap-expect is not set".to_owned(),
     }

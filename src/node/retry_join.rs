@@ -9,7 +9,7 @@ use std::{
 };
 
 use chronik_core::{
-    discovery::{Gap, Listing, PollResult, ProviderSeeds, ProviderTraits, RunningInstance},
+    discovery::{Gap, LaunchedInstance, Listing, PollResult, ProviderSeeds, ProviderTraits},
     escape::shown,
     node::TagKey,
     poll_schedule::{Poll, PollIntervals, PollOutcome, PollSchedule, PollView},
@@ -70,6 +70,7 @@ impl ProviderPoller {
         let traits = ProviderTraits {
             is_fixed: kind == ListKind::Fixed,
             finds_all_hosts: matches!(kind, ListKind::Generated | ListKind::Instances),
+            is_inventory: kind == ListKind::Instances,
             is_rationed: provider.cadence().rationed,
         };
         let seeds = Arc::new(ProviderSeeds::new(name, spec.clone(), traits));
@@ -390,7 +391,7 @@ fn listing(lookup: &Seeds, about: &AgentStartupInfo) -> Listing {
     for (addr, instance) in instances {
         if let Some(&launched) = lookup.launched.get(addr) {
             let id = instance.id.clone();
-            running.insert(*addr, RunningInstance { id, launched });
+            running.insert(*addr, LaunchedInstance { id, launched });
         }
     }
 
@@ -399,9 +400,13 @@ fn listing(lookup: &Seeds, about: &AgentStartupInfo) -> Listing {
         .and_then(|own| running.values().find(|instance| instance.id == own.id));
     let own_launch = own.map_or(about.started.wall, |own| own.launched);
 
+    let stopped = lookup.stopped.clone().into_iter();
+    let stopped = stopped.map(|(addr, (id, launched))| (addr, LaunchedInstance { id, launched }));
+
     Listing {
         addrs: lookup.addrs.clone(),
         running,
+        stopped: stopped.collect(),
         own_launch: Some(own_launch),
     }
 }

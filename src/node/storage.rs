@@ -13,6 +13,7 @@ pub mod location;
 pub(crate) mod membership_history;
 pub(crate) mod outlived_voters;
 pub(crate) mod peer_ids;
+pub(crate) mod plain_gossip;
 pub(crate) mod removal_record;
 pub(crate) mod server_settings;
 pub(crate) mod server_user;

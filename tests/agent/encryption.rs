@@ -107,6 +107,59 @@ fn all_have_keys(agent: &AgentProcess, keys: &[&str]) -> Result<(), String> {
     }
 }
 
+#[test]
+fn key_is_added_by_a_rolling_restart() {
+    let key = keygen();
+    let (addrs, seeds) = addrs(4);
+    let names = ["a", "b", "c"];
+    let mut agents: [_; 3] = std::array::from_fn(|n| start(names[n], &addrs[n], &seeds, &[]));
+    poll_until(TIMEOUT, || all_list_members(&agents, &ALL_ALIVE));
+
+    for (n, still_lacking) in [(0, Some("b, c")), (1, Some("c")), (2, None)] {
+        let dir = agents[n].dir.clone();
+        poll_until(TIMEOUT, || {
+            fs::metadata(dir.0.join("state/peers.json")).map_err(|error| error.to_string())
+        });
+        agents[n].kill();
+        write_keys(&dir, &[&key.text]);
+        // The API must keep its port when the agent restarts itself.
+        let http = format!("{}:7947", addrs[n]);
+        let own = [
+            "--node-name",
+            names[n],
+            "--bind",
+            &addrs[n],
+            "--join",
+            &seeds,
+        ];
+        let added = ["--encrypt-key-file", "DIR/keys", "--http", &http];
+        agents[n] = AgentProcess::launch(dir, &[&own[..], &added].concat());
+
+        let Some(hosts) = still_lacking else { break };
+        let expected = format!("the key {} is missing on {hosts}\"", key.id);
+        poll_until(TIMEOUT, || {
+            let status = agents[2].get("/v1/status").json().to_string();
+            status.contains(&expected).then_some(()).ok_or(status)
+        });
+        poll_until(TIMEOUT, || all_list_members(&agents, &ALL_ALIVE));
+    }
+
+    for agent in &agents {
+        poll_until(TIMEOUT, || {
+            let log = agent.log();
+            let (_, since_switch) = log.split_once("gossip is encrypted").unwrap_or_default();
+            since_switch
+                .contains("the API is listening")
+                .then_some(())
+                .ok_or(log.clone())
+        });
+    }
+    poll_until(TIMEOUT, || all_list_members(&agents, &ALL_ALIVE));
+    poll_until(TIMEOUT, || all_have_keys(&agents[0], &[&key.id]));
+    let keyless = start("d", &addrs[3], &seeds, &[]);
+    assert_eq!(run(["join", &addrs[0], &keyless.http_flag()]).code, 1);
+}
+
 /// Three running agents move to a new gossip key with `keys install`, `keys use` and `keys remove`, and can still reach
 /// each other: `all_have_keys` asks one agent to collect the keyrings of all three.
 #[test]

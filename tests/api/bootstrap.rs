@@ -830,21 +830,16 @@ fn split_brain_blocks_only_servers_in_neither_cluster() {
     let (others, theirs) = bootstrap_cluster(&slots[THEIR_SEED..NEWCOMER]);
     agents.extend(others);
 
-    // A newcomer contacts both clusters, and the clusters meet.
+    // A voter of each cluster now has the other among its seeds.
+    for at in [OUR_SEED, THEIR_SEED] {
+        agents[at].kill();
+        agents[at] = slots[at].start_server(&seeds(&slots[..NEWCOMER]));
+    }
     let newcomer = slots[NEWCOMER].start(&[
         "--join-only",
         "--join",
         &format!("{},{}", slots[OUR_SEED].gossip, slots[THEIR_SEED].gossip),
     ]);
-    assert_eq!(
-        run([
-            "join",
-            &agents[OUR_SEED].http_flag(),
-            &slots[THEIR_SEED].gossip
-        ])
-        .code,
-        0
-    );
 
     for (at, agent) in agents.iter().enumerate() {
         let sees_two_clusters = |answer: &Value| {

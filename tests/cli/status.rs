@@ -291,7 +291,7 @@ fn status_reports_a_failing_provider() {
 #[test]
 fn status_names_both_clusters_of_a_split_brain() {
     let slots = agent_slots(2);
-    let agents = [0, 1].map(|at| slots[at].start(&["--bootstrap-expect", "1"]));
+    let mut agents = [0, 1].map(|at| slots[at].start(&["--bootstrap-expect", "1"]));
     let ids = agents.each_ref().map(|agent| {
         let status = wait_until(agent, "/v1/status", |status| {
             status["cluster_id"].is_string()
@@ -299,10 +299,17 @@ fn status_names_both_clusters_of_a_split_brain() {
         status["cluster_id"].as_str().unwrap().to_owned()
     });
 
-    assert_eq!(
-        run(["join", &agents[0].http_flag(), &slots[1].gossip]).code,
-        0
+    // A `join` is refused. The clusters are one deployment only if each has the other among its seeds.
+    let refused = run(["join", &agents[0].http_flag(), &slots[1].gossip]);
+    assert_eq!(refused.code, 1, "{refused:?}");
+    assert!(
+        refused.stdout.contains("clusters never merge"),
+        "{refused:?}"
     );
+    for (at, other) in [(0, 1), (1, 0)] {
+        agents[at].kill();
+        agents[at] = slots[at].start(&["--join", &slots[other].gossip]);
+    }
 
     let is_split = |status: &Value| status["problems"].to_string().contains("two_clusters");
     wait_until(&agents[0], "/v1/status", is_split);

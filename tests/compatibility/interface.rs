@@ -17,6 +17,9 @@ const ENUMERATED_LABELS: [&str; 7] = [
     "budget", "decision", "event", "level", "provider", "quantile", "status",
 ];
 
+/// The flags of the last release that are gone. Each needs an upgrade step.
+const REMOVED_FLAGS: [&str; 1] = ["seed-gate"];
+
 /// Every route, field and value in a release's recorded OpenAPI document still exists, with no new demand on clients.
 #[test]
 fn http_api_is_backward_compatible() {
@@ -34,7 +37,17 @@ fn http_api_is_backward_compatible() {
 fn commands_flags_variables_and_config_keys_are_backward_compatible() {
     let current = command_line(&ReleaseBinary::default());
 
-    assert_compatible_with_last_release("command-line.txt", interface_facts::parse, &current);
+    let steps = include_str!("../../UPGRADING.md");
+    for flag in REMOVED_FLAGS {
+        assert!(steps.contains(&format!("`--{flag}` is gone")), "{flag}");
+    }
+    let without_removed_flags = |text: &str| {
+        let mut facts = interface_facts::parse(text);
+        facts.retain(|fact| !REMOVED_FLAGS.iter().any(|flag| fact.contains(flag)));
+        facts
+    };
+
+    assert_compatible_with_last_release("command-line.txt", without_removed_flags, &current);
 }
 
 /// A running agent still exports every metric and label that was recorded for a release.

@@ -89,10 +89,13 @@ def test_runbook_separates_merged_etcd_clusters(new_cluster):
     ids = [hosts[0].decision()["cluster_id"] for hosts in sides.values()]
     starts = [host.services["server"].starts for host in cluster.hosts]
 
-    production[0].check(f"chronik-agent join {staging[0].ip}")
+    for name in sides:
+        publish(cluster, name, production + staging)
     eventually(lambda: assert_apart(production + staging))
     eventually(lambda: "two_clusters" in production[0].check("curl -s localhost:7947/v1/bootstrap?look=true"))
 
+    for name, hosts in sides.items():
+        publish(cluster, name, hosts)
     key = staging[0].check("chronik-agent keygen")
     for host in staging:
         host.write("/etc/chronik-agent/key", key, 0o600)

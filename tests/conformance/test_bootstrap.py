@@ -174,7 +174,7 @@ def test_reverted_agent_asks_its_server_to_report(new_cluster):
 )
 def test_two_clusters_share_a_seed_list(new_cluster, keys):
     cluster = new_cluster("etcd")
-    flags = f"--bootstrap-expect 3 --seed-gate strict {'' if keys == 'none' else KEY}"
+    flags = f"--bootstrap-expect 3 {'' if keys == 'none' else KEY}"
     blue = add_agents(cluster, 3, f"--cluster blue {flags}")
     if keys == "different":
         cluster.key = shell(f"{AGENT} keygen")

@@ -509,7 +509,6 @@ def test_cluster_without_a_driver_is_never_bootstrapped_twice(cluster):
     reinstall(new)
     empty = [third, new, cluster.add_host(commands)]
     for host in empty:
-        host.commands["agent"] += " --seed-gate strict"
         host.start("agent")
 
     def waits_for_the_survivor(host):

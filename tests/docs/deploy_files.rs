@@ -38,7 +38,7 @@ fn example_config_is_accepted() {
         "cluster     chronik\nnode name   box\nrole        server\ngossip      127.0.0.1:0 over UDP and TCP\n\
          advertised  127.0.0.1:0 (the address that --bind names)\nhttp        http://127.0.0.1:7947\n\
          http token  none: changes need root or the agent's user\n\
-         state       {state}\nencryption  none: any host that can reach the gossip port can join\nprofile     lan\nbootstrap   once 3 servers are present\n\
+         state       {state}\nencryption  none: any host that can reach the gossip port can join\nprofile     lan\nbootstrap   once 3 servers are present, and every seed has answered\n\
          endpoints   raft=:5001, kafka=:9092, wal=:9291\ntags        none\n\
          server      chronik, queried at http://127.0.0.1:6092\n\
          seeds       provider=static addrs=node-1.example.com,node-2.example.com,node-3.example.com\n"
@@ -380,5 +380,9 @@ fn info_shows_every_flag() {
         .iter()
         .map(|flag| flag.name)
         .filter(|name| *name != "join");
-    assert_eq!(shown, flags.map(|name| name.replace('-', "_")).collect());
+    // A running `exec` of 0.9.0 requires the field of this former flag.
+    let fields = flags
+        .chain(["seed-gate"])
+        .map(|name| name.replace('-', "_"));
+    assert_eq!(shown, fields.collect());
 }

@@ -30,4 +30,5 @@ mod seed_coverage;
 mod status;
 mod succession;
 mod traffic_hash;
+mod trust;
 mod usable_members;

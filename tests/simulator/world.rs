@@ -123,6 +123,8 @@ pub(crate) struct Simulation {
     pub(crate) poll_mutant: Option<PollMutant>,
     /// An injected bug: processes that start from now on do not slow down when they lack CPU time.
     pub(crate) ignores_starvation: bool,
+    /// An injected bug: processes that start from now on exchange members with any cluster.
+    pub(crate) ignores_lineage: bool,
     /// Number of polls that all hosts have made.
     pub(crate) provider_calls: u64,
     queue: SimEventQueue,
@@ -158,6 +160,7 @@ impl Simulation {
             balancers: BTreeMap::new(),
             poll_mutant: None,
             ignores_starvation: false,
+            ignores_lineage: false,
             provider_calls: 0,
             queue: SimEventQueue::default(),
             rng: StdRng::seed_from_u64(seed),

@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use super::{
     copy_tags::TagCollector,
     error::{AwsEndpointInfo, AwsPollError},
-    spec::{AddrType, Ec2InstanceFilter},
+    spec::{AddrType, Ec2InstanceFilter, STOPPED},
 };
 use crate::{
     sanitize::one_line_excerpt,
@@ -51,6 +51,8 @@ struct Ec2InstanceListing {
     coverage: Coverage,
     /// When each running instance was first launched, by its id.
     launched: BTreeMap<String, SystemTime>,
+    /// The id and first launch of each stopped instance that is no seed.
+    stopped: BTreeMap<IpAddr, (String, SystemTime)>,
 }
 
 /// Lists the EC2 instances that match `spec`, and returns their addresses as seeds. If any page fails, the whole poll
@@ -62,7 +64,8 @@ pub(crate) async fn list(
     endpoint: &AwsEndpointInfo,
     tags: &mut TagCollector,
 ) -> Result<Seeds, AwsPollError> {
-    let request = client.describe_instances().set_filters(Some(filters(spec)));
+    let filters = filters(&spec.including_stopped());
+    let request = client.describe_instances().set_filters(Some(filters));
     let mut pages = request.into_paginator().page_size(spec.page_size).send();
 
     let mut listing = Ec2InstanceListing::default();
@@ -71,8 +74,17 @@ pub(crate) async fn list(
         let page = page.map_err(|e| AwsPollError::from_sdk_error(&e, endpoint))?;
         for reservation in page.reservations() {
             for instance in reservation.instances() {
-                collect_tags(instance, tags);
-                listing.add(instance, spec.addr_type);
+                match id_and_state(instance) {
+                    Some((id, state))
+                        if STOPPED.contains(&state) && !spec.states.contains(&state) =>
+                    {
+                        listing.add_stopped(id, instance, spec.addr_type);
+                    }
+                    _ => {
+                        collect_tags(instance, tags);
+                        listing.add(instance, spec.addr_type);
+                    }
+                }
             }
         }
 
@@ -294,6 +306,18 @@ impl Ec2InstanceListing {
         }
     }
 
+    /// Records a stopped instance under one address. It has no public IPv4 address, so the private one may stand in.
+    fn add_stopped(&mut self, id: String, instance: &Instance, addr_type: AddrType) {
+        let mut addrs = addrs(instance, addr_type)
+            .into_iter()
+            .chain(instance.private_ip_address());
+        if let Some(ip) = addrs.find_map(|text| text.parse().ok())
+            && let Some(launched) = first_launch(instance)
+        {
+            self.stopped.insert(ip, (one_line_excerpt(&id), launched));
+        }
+    }
+
     /// Records the instance at `ip`. VPCs can overlap, and an address that several instances have identifies none.
     fn insert(&mut self, ip: IpAddr, info: InstanceInfo) {
         let known = self.ips.entry(ip).or_insert_with(|| info.clone());
@@ -348,6 +372,12 @@ impl Ec2InstanceListing {
             .filter_map(|(addr, instance)| Some((*addr, *self.launched.get(&instance.id)?)))
             .collect();
 
+        let stopped = self
+            .stopped
+            .into_iter()
+            .map(|(ip, instance)| (SocketAddr::new(ip, port), instance))
+            .collect();
+
         Seeds {
             addrs,
             valid_for: None,
@@ -355,6 +385,7 @@ impl Ec2InstanceListing {
             instances,
             coverage: self.coverage,
             launched,
+            stopped,
             ..Seeds::default()
         }
     }

@@ -139,7 +139,21 @@ pub(crate) struct Ec2InstanceFilter {
     pub(crate) page_size: i32,
 }
 
+/// The states of an instance that keeps its volumes, and runs again once it is started.
+pub(super) const STOPPED: [InstanceStateName; 2] =
+    [InstanceStateName::Stopping, InstanceStateName::Stopped];
+
 impl Ec2InstanceFilter {
+    /// Widens the filter to stopped instances.
+    pub(super) fn including_stopped(&self) -> Self {
+        let mut widened = self.clone();
+        let missing = STOPPED
+            .into_iter()
+            .filter(|state| !self.states.contains(state));
+        widened.states.extend(missing);
+        widened
+    }
+
     /// Widens the filter to every state but `terminated`.
     pub(crate) fn unless_terminated(self) -> Self {
         use InstanceStateName::{Pending, Running, ShuttingDown, Stopped, Stopping};

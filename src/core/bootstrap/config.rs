@@ -29,8 +29,6 @@ pub struct Config {
     pub admission: BootstrapPolicy,
     /// The way in which this kind of server is added to an existing cluster.
     pub entry: ServerJoinMethod,
-    /// Treatment of a seed that does not answer.
-    pub seed_gate: SeedGate,
     /// Whether operator commands such as `forget` apply only at the agent that received them, or at all agents.
     /// Commands issued at other nodes are trusted only if gossip is encrypted.
     pub directive_scope: DirectiveScope,
@@ -60,15 +58,6 @@ pub enum ServerJoinMethod {
     ByItself,
 }
 
-/// The policy for seed addresses that do not answer before a bootstrap.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SeedGate {
-    /// Bootstrap without an unresponsive seed after a timeout (`BallotTiming::patience`, ten seconds on a LAN).
-    Patient,
-    /// Wait until every seed has answered.
-    Strict,
-}
-
 /// The timeouts and backoff for Paxos ballots.
 ///
 /// Each bootstrap message uses its own TCP connection, and a response is a separate message. A request and its response
@@ -79,7 +68,7 @@ pub struct BallotTiming {
     /// Time for which the set of eligible servers must be stable before a ballot. It must exceed the time that gossip
     /// takes to discover all servers that start together.
     pub settle: Duration,
-    /// How long to wait for an unresponsive initial cluster member or seed. A Paxos ballot first requires the vote of
+    /// How long to wait for an unresponsive initial cluster member. A Paxos ballot first requires the vote of
     /// every proposed initial member; after this timeout, any quorum is enough.
     pub patience: Duration,
     /// Interval between resends of an unanswered request, which must exceed the response time. It is also how long a

@@ -10,7 +10,7 @@ use super::{
         founder_expectation::FounderExpectation,
         initial_config::{Founder, InitialConfig},
     },
-    config::{BallotTiming, BootstrapPolicy, Config, SeedGate, ServerJoinMethod},
+    config::{BallotTiming, BootstrapPolicy, Config, ServerJoinMethod},
     paxos::{
         ballot::Ballot,
         certificate::{Acceptance, Certificate},
@@ -137,7 +137,6 @@ pub(super) fn config(server: usize) -> Config {
         terms: Some(FounderExpectation::Count(3.try_into().unwrap())),
         admission: BootstrapPolicy::Found,
         entry: ServerJoinMethod::Free,
-        seed_gate: SeedGate::Patient,
         directive_scope: DirectiveScope::Everywhere,
         timing: BallotTiming::LAN,
     }

@@ -54,9 +54,11 @@ pub(crate) struct ProtocolCheckResults {
     pub(crate) incompatible: BTreeMap<SocketAddr, PeerProtocolMismatch>,
     /// Seeds whose protocol check has not finished.
     pub(crate) unchecked: BTreeSet<SocketAddr>,
-    /// Seeds that cannot be checked because they drop packets, although the cloud lists them as running and as clearly
+    /// Instances that cannot be checked because they are stopped or drop packets, and that the cloud lists as clearly
     /// older than this host. Each has its instance's id.
     pub(crate) unreachable: BTreeMap<SocketAddr, String>,
+    /// Seeds whose agent belongs to another cluster of the same name.
+    pub(crate) foreign: BTreeSet<SocketAddr>,
 }
 
 impl ProtocolCheckResults {
@@ -76,6 +78,17 @@ impl ProtocolCheckResults {
         let peers = Vec::from_iter(&self.incompatible);
         let (details, remedy) = describe(&peers)?;
         Some(WaitCause::PEER_REFUSED.reason(&details, remedy))
+    }
+
+    /// Returns the warning that names the seeds of another cluster, if there are any.
+    pub(super) fn foreign_seed_warning(&self) -> Option<Reason> {
+        if self.foreign.is_empty() {
+            return None;
+        }
+        let addrs = DisplayList(self.foreign.iter().map(SocketAddr::to_string).collect());
+        let remedy = "remove them from the seeds, or give each deployment its own tag; to move this \
+                      host to that cluster, stop its agent, and move its state and its server's data aside";
+        Some(WaitCause::FOREIGN_SEED.reason(&addrs.to_string(), remedy))
     }
 
     /// Returns the reason to wait that names the incompatible peers, if there are any. Addresses that `electorate` does

@@ -83,6 +83,13 @@ pub enum Body {
 }
 
 impl Body {
+    /// Returns true if the message can only make its receiver send its replicated state, or ask for the sender's.
+    pub(crate) fn only_reads(&self) -> bool {
+        matches!(self, Self::Ask(_) | Self::Known(_))
+    }
+}
+
+impl Body {
     /// Builds a message that pushes the whole replicated state.
     pub(super) fn state_push(state: &ReplicatedState) -> Self {
         Self::Known(Box::new(state.clone()))

@@ -112,14 +112,10 @@ pub(crate) struct SeedView {
 /// How much of the providers' lists a node knows.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct SeedCoverage {
-    /// True until every provider's first poll has ended, with a list or with an error.
-    pub(crate) is_first_poll_running: bool,
     /// True while an outage hides some of a provider's addresses.
     pub(crate) has_outage: bool,
-    /// True if a provider has answered before, but its last poll has failed.
-    pub(crate) is_outdated: bool,
-    /// Since when some of a provider's names cannot be looked up.
-    pub(crate) unresolved_since: Option<Instant>,
+    /// True if some of a provider's names cannot be looked up, or if it has answered before but its last poll has failed.
+    pub(crate) has_failed_lookup: bool,
     /// True while it is open whether a listed address is this node's own.
     pub(crate) is_address_pending: bool,
 }

@@ -22,6 +22,8 @@ pub struct ProviderTraits {
     pub is_fixed: bool,
     /// False if the list may be written by hand, and name only some of the hosts.
     pub finds_all_hosts: bool,
+    /// True if a cloud or Kubernetes lists the hosts, so that only its administrators can add one.
+    pub is_inventory: bool,
     /// True if all agents share one API quota.
     pub is_rationed: bool,
 }
@@ -53,14 +55,16 @@ pub struct Listing {
     /// Distinct addresses, in the provider's order.
     pub addrs: Vec<SocketAddr>,
     /// The instances that are running, and whose age is known.
-    pub running: BTreeMap<SocketAddr, RunningInstance>,
+    pub running: BTreeMap<SocketAddr, LaunchedInstance>,
+    /// The instances that are stopped. Their addresses are not in `addrs`.
+    pub stopped: BTreeMap<SocketAddr, LaunchedInstance>,
     /// When this host was launched.
     pub own_launch: Option<SystemTime>,
 }
 
-/// An instance that a cloud lists as running.
+/// An instance that a cloud lists, with the time of its first start.
 #[derive(Debug, Clone)]
-pub struct RunningInstance {
+pub struct LaunchedInstance {
     pub id: String,
     pub launched: SystemTime,
 }
@@ -73,11 +77,12 @@ pub struct ProviderSeeds {
     traits: ProviderTraits,
     seeds: Vec<KnownSeed>,
     last_poll: LastPoll,
-    has_answered: bool,
+    /// When the last successful poll began.
+    answered_at: Option<Instant>,
     /// What the last successful poll lacked.
     gap: Option<Gap>,
-    /// When the first poll after the last complete one began.
-    incomplete_since: Option<Instant>,
+    /// The ids of the stopped instances that are clearly older than this host.
+    older_stopped: BTreeMap<SocketAddr, String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -108,9 +113,9 @@ impl ProviderSeeds {
             traits,
             seeds: Vec::new(),
             last_poll: LastPoll::None,
-            has_answered: false,
+            answered_at: None,
             gap: None,
-            incomplete_since: None,
+            older_stopped: BTreeMap::new(),
         }
     }
 
@@ -130,12 +135,6 @@ impl ProviderSeeds {
             PollResult::Absent => self.last_poll = LastPoll::Absent,
             PollResult::Failed => self.last_poll = LastPoll::Failed,
         }
-
-        if self.is_complete() {
-            self.incomplete_since = None;
-        } else {
-            self.incomplete_since.get_or_insert(began);
-        }
     }
 
     /// Returns the addresses of the last successful poll, followed by the earlier ones that it may have missed.
@@ -150,7 +149,7 @@ impl ProviderSeeds {
 
     /// Returns true if any poll has succeeded.
     pub fn has_answered(&self) -> bool {
-        self.has_answered
+        self.answered_at.is_some()
     }
 
     /// Returns true if an outage hid some hosts from the last successful poll.
@@ -182,12 +181,16 @@ impl ProviderSeeds {
         matches!(self.last_poll, LastPoll::Absent | LastPoll::Failed)
     }
 
-    /// Returns since when the list has been incomplete, if some of its names are unresolved.
-    pub(super) fn unresolved_since(&self) -> Option<Instant> {
-        match self.gap? {
-            Gap::Unresolved => self.incomplete_since,
-            Gap::Outage => None,
-        }
+    pub(super) fn is_complete_since(&self, since: Instant) -> bool {
+        self.is_complete() && self.answered_at >= Some(since)
+    }
+
+    pub(super) fn has_failed_lookup(&self) -> bool {
+        self.gap == Some(Gap::Unresolved) || (self.has_answered() && self.is_failing())
+    }
+
+    pub(super) fn older_stopped(&self) -> &BTreeMap<SocketAddr, String> {
+        &self.older_stopped
     }
 
     fn record_listing(&mut self, listing: Listing, gap: Option<Gap>, began: Instant) {
@@ -195,15 +198,23 @@ impl ProviderSeeds {
             addr: *addr,
             listed_at: began,
             omitted_since: None,
-            older_instance: listing.older_instance(*addr),
+            older_instance: listing
+                .running
+                .get(addr)
+                .and_then(|instance| listing.id_if_older(instance)),
         });
         let earlier = std::mem::replace(&mut self.seeds, listed.collect());
         if let Some(gap) = gap {
             self.keep_omitted(earlier, gap, began);
         }
 
+        self.older_stopped = listing
+            .stopped
+            .iter()
+            .filter_map(|(addr, instance)| Some((*addr, listing.id_if_older(instance)?)))
+            .collect();
         self.last_poll = LastPoll::Listed;
-        self.has_answered = true;
+        self.answered_at = Some(began);
         self.gap = gap;
     }
 
@@ -224,9 +235,8 @@ impl ProviderSeeds {
 }
 
 impl Listing {
-    /// Returns the id of the instance at `addr`, if it is clearly older than this host. One of unknown age may be booting.
-    fn older_instance(&self, addr: SocketAddr) -> Option<String> {
-        let instance = self.running.get(&addr)?;
+    /// Returns the id of `instance`, if it is clearly older than this host.
+    fn id_if_older(&self, instance: &LaunchedInstance) -> Option<String> {
         let head_start = self.own_launch?.duration_since(instance.launched).ok()?;
         (head_start >= CLEARLY_OLDER).then(|| instance.id.clone())
     }

@@ -110,13 +110,13 @@ fn coverage_tells_what_the_polls_so_far_may_have_missed() {
     let began = start();
     let complete = SeedCoverage::default();
     let unresolved = SeedCoverage {
-        unresolved_since: Some(began + 2 * MINUTE),
+        has_failed_lookup: true,
         ..complete
     };
     let mut provider = unpolled();
     let mut discovery = Discovery::default();
     discovery.set_providers(&[provider.clone().into()], began);
-    assert!(discovery.coverage().is_first_poll_running);
+    assert!(discovery.has_unheard_provider());
 
     // One poll starts each minute.
     let polls = [
@@ -126,13 +126,7 @@ fn coverage_tells_what_the_polls_so_far_may_have_missed() {
             PollResult::Partial(listing([1]), Gap::Unresolved),
             unresolved,
         ),
-        (
-            PollResult::Absent,
-            SeedCoverage {
-                is_outdated: true,
-                ..unresolved
-            },
-        ),
+        (PollResult::Absent, unresolved),
         (
             PollResult::Partial(listing([1]), Gap::Outage),
             SeedCoverage {
@@ -191,7 +185,7 @@ fn older_instance_has_five_minutes_head_start_and_no_reachable_address() {
         (3, "i-reached", 9 * MINUTE),
         (4, "i-reached", 9 * MINUTE),
     ] {
-        let instance = RunningInstance {
+        let instance = LaunchedInstance {
             id: id.to_owned(),
             launched: own_launch - head_start,
         };

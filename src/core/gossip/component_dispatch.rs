@@ -560,10 +560,10 @@ impl GossipComponents {
         match request {
             OutboundRequest::State => {
                 let identified_recipient = None;
-                self.queue_checked((to, purpose), DialContent::State, identified_recipient, now)
+                self.queue_checked((to, purpose), DialContent::State, identified_recipient)
             }
             OutboundRequest::Entries(request, recipient) => {
-                self.queue_checked((to, purpose), DialContent::encode(&request), recipient, now);
+                self.queue_checked((to, purpose), DialContent::encode(&request), recipient);
             }
             OutboundRequest::Digest => self.link.queue_request(to, purpose, DialContent::Digest),
             OutboundRequest::Swim(peer, message) => {
@@ -594,7 +594,9 @@ impl GossipComponents {
         let payload = match content {
             DialContent::State => {
                 let state = self.state_to_send(queued.to, queued.purpose).checked();
-                cbor::write(&Request::Exchange(state))
+                cbor::write(&Request::Exchange(
+                    state.with_lineage(self.joining.checked_lineage()),
+                ))
             }
             DialContent::Digest => {
                 let buckets = buckets::encode_digests(&self.members).map(Into::into);

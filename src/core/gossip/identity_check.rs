@@ -1,7 +1,7 @@
 //! Asks the agent at an address for its node id, and sends it a member list only if `join::introduction` accepts it.
 //!
-//! An address is not an identity, so every request with member entries passes through here. The question is skipped if
-//! any node is accepted at that address. An unknown node at an outdated seed makes the shell poll its providers again.
+//! An address is not an identity, so every request with member entries passes through here. The answer also names
+//! the node's clusters (see `join::lineage`). An unknown node at an outdated seed makes the shell poll its providers again.
 //!
 //! An address may also lead to many nodes, so an exchange keeps its connection, and only the advertised address always
 //! counts as a node's own.
@@ -30,6 +30,10 @@ use crate::{
 pub(super) const UNKNOWN_NODE_ERROR: &str =
     "the agent there is not a member, and no provider has listed it yet";
 
+/// Error message for a dial that reached an agent of another cluster with the same name.
+pub(super) const OTHER_CLUSTER_ERROR: &str =
+    "the agent there belongs to another cluster, and clusters never merge: check the address";
+
 /// Error message for a dial that reached this node.
 pub(super) const OWN_ADDRESS_ERROR: &str = "this is the agent's own address";
 
@@ -44,27 +48,17 @@ pub(super) enum IdentityOutcome {
 
 impl GossipComponents {
     /// Queues a request that carries member entries, which must not reach an agent of another deployment. It is sent at
-    /// once if the node at `to` has just named itself as `recipient`, if an operator asked to join that address, or if
-    /// any node at that address counts as introduced (see `join::introduction`) and the address is not an alias, such
-    /// as a load balancer. Otherwise an identity query is sent, and the request is held until its response has been
-    /// accepted.
+    /// once if the node at `to` has just named itself as `recipient`. Otherwise an identity query is sent, and the
+    /// request is held until its response has been accepted.
     pub(super) fn queue_checked(
         &mut self,
         (to, purpose): (SocketAddr, DialPurpose),
         content: DialContent,
         recipient: Option<NodeId>,
-        now: Instant,
     ) {
         if let Some(id) = recipient {
             self.link
                 .queue_request_for(to, purpose, content, Recipient::Identified(id));
-            return;
-        }
-
-        let is_operator_join = matches!(purpose, DialPurpose::OperatorJoin(_));
-        let context = gossip_context!(self, now);
-        if is_operator_join || self.joining.needs_no_identity(to, &context) {
-            self.link.queue_request(to, purpose, content);
             return;
         }
 
@@ -89,17 +83,21 @@ impl GossipComponents {
         if response.kind != Kind::Reply {
             return Err(WireError::Foreign.to_string());
         }
-        let peer = match cbor::read(&response.payload).ok() {
-            Some(Reply::State(state)) => state.sender().map_err(|error| error.to_string())?,
+        let state = match cbor::read(&response.payload).ok() {
+            Some(Reply::State(state)) => state,
             Some(Reply::Declined) => return Err(DECLINED_ERROR.to_owned()),
             _ => return Err(WireError::Foreign.to_string()),
         };
+
+        let peer = state.sender().map_err(|error| error.to_string())?;
 
         // The dial has reached this node itself. The address is remembered as its own.
         if peer == self.swim.me() {
             self.joining.mark_own(dial.to);
             return Err(OWN_ADDRESS_ERROR.to_owned());
         }
+
+        self.joining.record_identity(dial.to, &peer);
 
         // If the dialled address is only an alias, such as a load balancer, that has led to an active member, the state
         // exchange is skipped. Anti-entropy already syncs with that member at its own address.
@@ -118,6 +116,14 @@ impl GossipComponents {
         let is_accepted = self.joining.accept(dial.to, peer.id, &context);
         if !is_accepted {
             return Err(UNKNOWN_NODE_ERROR.to_owned());
+        }
+
+        if !self
+            .joining
+            .is_related((peer.id, dial.to), state.lineage(), &context)
+        {
+            self.joining.mark_foreign(dial.to);
+            return Err(OTHER_CLUSTER_ERROR.to_owned());
         }
 
         self.link

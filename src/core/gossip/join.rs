@@ -2,6 +2,7 @@
 //! members keeps dialling the addresses that are missing from its cluster.
 
 mod introduction;
+mod lineage;
 #[cfg(test)]
 mod model_check;
 mod peer_compatibility;
@@ -19,11 +20,15 @@ use rand::{
 };
 
 pub use self::introduction::SeedListings;
+pub(crate) use self::lineage::Affiliation;
 use self::{
     introduction::{AddressSource, Introductions},
+    lineage::{Counterpart, LineageCheck, Surroundings},
     peer_compatibility::ProtocolChecks,
 };
 use super::{
+    encoding::tcp_messages::Lineage,
+    identity::peer::Peer,
     inter_component_action::{Action, DialPurpose, OutboundRequest},
     output::{Event, JoinId},
     read_only_context::GossipContext,
@@ -80,7 +85,12 @@ pub(super) struct JoinState {
     answered: BTreeSet<SocketAddr>,
     /// Seeds whose latest response named another cluster.
     other_cluster: BTreeSet<SocketAddr>,
+    /// The node that has last answered at each seed that is not its advertised address.
+    alias_holders: BTreeMap<SocketAddr, NodeId>,
+    /// True if `alias_holders` has gained an entry since the last call of `take_alias_news`.
+    has_alias_news: bool,
     introductions: Introductions,
+    lineage: LineageCheck,
     protocol_checks: ProtocolChecks,
     round: Option<JoinAttempt>,
     /// Number of connections opened to join the cluster that have not finished yet, including those from earlier
@@ -135,6 +145,9 @@ impl JoinState {
             aliases: BTreeSet::new(),
             answered: BTreeSet::new(),
             other_cluster: BTreeSet::new(),
+            alias_holders: BTreeMap::new(),
+            has_alias_news: false,
+            lineage: LineageCheck::default(),
             protocol_checks: ProtocolChecks::default(),
             round: None,
             outstanding: 0,
@@ -151,6 +164,7 @@ impl JoinState {
 
         self.undialled.retain(|addr| seeds.contains(addr));
         self.other_cluster.retain(|addr| seeds.contains(addr));
+        self.alias_holders.retain(|addr, _| seeds.contains(addr));
         for removed in self.seeds.difference(&seeds) {
             self.protocol_checks.forget_seed(*removed);
         }
@@ -269,13 +283,92 @@ impl JoinState {
         }
     }
 
-    /// Returns true if the state may be sent to `addr` without an identity query. An alias is always asked, because the
-    /// node behind it is usually known already.
-    pub(super) fn needs_no_identity(&self, addr: SocketAddr, context: &GossipContext<'_>) -> bool {
-        !self.is_alias(addr)
-            && self
-                .introductions
-                .introduces_anyone_at(addr, self.source_of(addr), context)
+    pub(super) fn set_affiliation(&mut self, affiliation: Affiliation) {
+        self.lineage.own = affiliation;
+    }
+
+    #[cfg(feature = "simulation")]
+    pub(super) fn ignore_lineage(&mut self) {
+        self.lineage.is_disabled = true;
+    }
+
+    /// Returns the clusters that this node names in an exchange.
+    pub(super) fn lineage(&self, context: &GossipContext<'_>) -> Lineage {
+        self.lineage.presented(self.surroundings(context))
+    }
+
+    /// Returns the clusters that this node names in the request that follows [`Self::is_related`].
+    pub(super) fn checked_lineage(&self) -> &Lineage {
+        &self.lineage.last_presented
+    }
+
+    /// Returns true unless the node `id` at `addr`, which names `lineage`, belongs to another cluster.
+    pub(super) fn is_related(
+        &mut self,
+        (id, addr): (NodeId, SocketAddr),
+        lineage: Lineage,
+        context: &GossipContext<'_>,
+    ) -> bool {
+        let other = Counterpart {
+            lineage,
+            is_known: context.members.contains(&id) || self.introductions.remembers(id),
+            is_seed: self.seeds.contains(&addr),
+        };
+        let is_related = self.lineage.accept(other, self.surroundings(context));
+        if !is_related && self.lineage.wants_poll(context.now) {
+            self.introductions.request_poll();
+        }
+        is_related
+    }
+
+    fn surroundings(&self, context: &GossipContext<'_>) -> Surroundings {
+        let is_spent = |seed: &SocketAddr| {
+            self.is_own(*seed)
+                || self.protocol_checks.foreign().contains(seed)
+                || context
+                    .members
+                    .had_member_at(*seed, Duration::ZERO, context.now)
+        };
+        Surroundings {
+            is_alone: context.swim.is_alone(),
+            has_outlived_cluster: !self.lineage.own.has_live_voter
+                && !self.protocol_checks.foreign().is_empty()
+                && self.seeds.iter().all(is_spent),
+            now: context.now,
+        }
+    }
+
+    /// Records that the agent at `addr` belongs to another cluster of the same name. An operator's join of it ends.
+    pub(super) fn mark_foreign(&mut self, addr: SocketAddr) {
+        self.operator_addrs.remove(&addr);
+        if self.seeds.contains(&addr) {
+            self.protocol_checks.record_foreign(addr);
+        }
+    }
+
+    /// Records that the node `peer` has named itself at `addr`.
+    pub(super) fn record_identity(&mut self, addr: SocketAddr, peer: &Peer) {
+        if addr == peer.addr() {
+            self.alias_holders.remove(&addr);
+        } else if self.seeds.contains(&addr) {
+            self.has_alias_news |= self.alias_holders.insert(addr, peer.id) != Some(peer.id);
+        }
+    }
+
+    /// Returns the seeds at which the node `id` has answered, although it advertises another address.
+    pub(super) fn aliases_of(&self, id: NodeId) -> impl Iterator<Item = SocketAddr> {
+        let holders = self.alias_holders.iter();
+        holders
+            .filter(move |(_, holder)| **holder == id)
+            .map(|(addr, _)| *addr)
+    }
+
+    pub(super) fn take_alias_news(&mut self) -> bool {
+        std::mem::take(&mut self.has_alias_news)
+    }
+
+    pub(super) fn listed_at(&self, seed: SocketAddr) -> Option<Instant> {
+        self.introductions.listed_at(seed)
     }
 
     /// See [`Introductions::accept`].
@@ -432,6 +525,7 @@ impl JoinState {
         ProtocolCheckResults {
             incompatible: self.protocol_checks.incompatible().collect(),
             unchecked,
+            foreign: self.protocol_checks.foreign().clone(),
             ..ProtocolCheckResults::default()
         }
     }

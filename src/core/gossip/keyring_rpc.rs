@@ -186,6 +186,7 @@ fn read_state(opened: &OpenedPacket<'_>) -> Result<KeyState, String> {
         | Reply::Ack
         | Reply::Swim(_)
         | Reply::Differ(..)
+        | Reply::OtherCluster
         | Reply::Proof(_) => Err(WireError::Foreign.to_string()),
     }
 }

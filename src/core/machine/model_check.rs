@@ -19,7 +19,7 @@ use super::Machine;
 use crate::{
     bootstrap::{
         Author, BallotTiming, BootstrapPolicy, BootstrapRecord, Config, DirectiveScope,
-        FounderExpectation, GoneTarget, NodeRecord, SeedGate, ServerJoinMethod,
+        FounderExpectation, GoneTarget, NodeRecord, ServerJoinMethod,
         incompatible_peers::ProtocolCheckResults,
     },
     gossip::{
@@ -146,7 +146,6 @@ impl SeedCheckModel {
             )),
             admission: BootstrapPolicy::Found,
             entry: ServerJoinMethod::Free,
-            seed_gate: SeedGate::Patient,
             directive_scope: DirectiveScope::Here,
             timing: BallotTiming::LAN,
         };

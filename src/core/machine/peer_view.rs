@@ -12,7 +12,7 @@ use crate::{
     bootstrap::{Bootstrap, Contact, Founder, LastNodeGeneration, PeerTable, PeerViewEntry},
     discovery::{Discovery, Seeds},
     gossip::Gossip,
-    membership::{Member, MemberStatus, Membership},
+    membership::{Member, MemberStatus, Membership, standing},
     node::{NodeId, Role, Tags},
 };
 
@@ -44,12 +44,12 @@ impl From<SocketAddr> for Seed {
     }
 }
 
-/// The conditions that determine which seeds bootstrap waits for, and for how long.
+/// The conditions that determine which seeds bootstrap waits for, and when it checks them.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct SeedWaitPolicy {
     /// Set if bootstrap also waits for seeds whose IP address family differs from this node's.
     pub(super) both_families: bool,
-    /// How long bootstrap waits for an unresponsive seed.
+    /// The time within which the agent at a seed would have restarted.
     pub(super) seed_timeout: Duration,
 }
 
@@ -59,7 +59,7 @@ impl SeedWaitPolicy {
     /// up the open streams, so none is returned, and only the regular join attempts contact them.
     ///
     /// Each seed is tried when it is first listed, and again after 70 % of the seed timeout in case its agent was
-    /// restarting. The remaining 30 % covers a connection timeout, so a dead seed does not delay the bootstrap further.
+    /// restarting. The remaining 30 % covers a connection timeout.
     pub(super) fn due_checks(&self, silent: &Seeds, now: Instant) -> Vec<(SocketAddr, Instant)> {
         if silent.len() > MAX_CHECKED_SEEDS {
             return Vec::new();
@@ -115,7 +115,7 @@ impl PeerViewBuilder<'_> {
             .collect()
     }
 
-    /// Returns the running instances among the `silent` seeds that are clearly older than this host, and drop its packets.
+    /// Returns the instances among the `silent` seeds that are clearly older than this host, and are stopped or drop its packets.
     pub(super) fn unreachable_older_instances(
         &self,
         silent: &Seeds,
@@ -173,13 +173,17 @@ impl PeerViewBuilder<'_> {
         }
     }
 
-    /// Returns the seeds from which no agent has responded, excluding the addresses of members and of nodes removed
-    /// with `forget`. By default, seeds of the other IP address family are excluded too, because a dual-stack DNS name
-    /// lists each server twice.
+    /// Returns the seeds and older stopped instances from which no agent has responded, excluding the addresses of
+    /// members and of nodes removed with `forget`, and those of an IP address family that the socket cannot reach.
     pub(super) fn unresponsive_seeds(&self) -> Seeds {
         let own_addr = self.gossip.me().addr();
         let mut unresponsive = Seeds::new();
-        for (addr, listing) in self.discovery.seeds() {
+        for (addr, listing) in self
+            .discovery
+            .seeds()
+            .iter()
+            .chain(self.discovery.stopped())
+        {
             let is_awaited = self.seed_wait.both_families || addr.is_ipv4() == own_addr.is_ipv4();
             // `has_answered` is also true for this node's own address, and for an agent of another cluster.
             if is_awaited && self.peers.at(*addr).is_empty() && !self.gossip.has_answered(*addr) {
@@ -229,7 +233,7 @@ pub(super) fn may_vote(member: &Member) -> bool {
     if lacks_metadata {
         return true;
     }
-    if member.role != Role::Server {
+    if member.role != Role::Server && standing::is_trusted(member) {
         return false;
     }
 

@@ -8,8 +8,8 @@ use super::{change_urgency::Urgency, *};
 use crate::{
     bootstrap::{
         Attestation, BallotTiming, BootstrapPolicy, BootstrapRecord, Config, Contact,
-        DirectiveScope, EstablishedReport, FounderExpectation, SeedGate, SeedListing,
-        ServerJoinMethod, VoterRef,
+        DirectiveScope, EstablishedReport, FounderExpectation, SeedListing, ServerJoinMethod,
+        VoterRef,
     },
     gossip::{Record, Settings, Timing},
     membership::{BootstrapSummary, Member, MemberStatus, Metadata},
@@ -80,10 +80,6 @@ fn machine(now: Instant) -> Machine {
 
 /// Returns a machine that expects `expect` founders.
 fn machine_expecting(expect: u16, now: Instant) -> Machine {
-    machine_with_gate(expect, SeedGate::Strict, now)
-}
-
-fn machine_with_gate(expect: u16, seed_gate: SeedGate, now: Instant) -> Machine {
     let Metadata {
         name,
         role,
@@ -100,7 +96,6 @@ fn machine_with_gate(expect: u16, seed_gate: SeedGate, now: Instant) -> Machine 
         terms: Some(FounderExpectation::Count(expect.try_into().unwrap())),
         admission: BootstrapPolicy::Found,
         entry: ServerJoinMethod::Free,
-        seed_gate,
         directive_scope: DirectiveScope::Here,
         timing: BallotTiming::LAN,
     };
@@ -347,10 +342,10 @@ fn peer_view_goes_stale_when_seeds_change_and_follows_a_failure_at_once() {
 /// A provider without a result may yet list the hosts of an existing cluster, so bootstrap waits with the reason
 /// `unheard_seeds`.
 #[test]
-fn strict_seed_gate_waits_for_pending_provider() {
+fn bootstrap_waits_for_pending_provider() {
     let now = now();
     let expected_servers = 3;
-    let mut machine = machine_with_gate(expected_servers, SeedGate::Strict, now);
+    let mut machine = machine_expecting(expected_servers, now);
 
     machine.note_unheard_providers(true);
     machine.finish_input(now);
@@ -366,7 +361,7 @@ fn strict_seed_gate_waits_for_pending_provider() {
 fn unanswered_ipv6_seed_delays_an_ipv4_node_only_if_it_awaits_both_families() {
     let now = now();
     let expected_servers = 3;
-    let mut machine = machine_with_gate(expected_servers, SeedGate::Strict, now);
+    let mut machine = machine_expecting(expected_servers, now);
     let ipv6_seed: SocketAddr = "[fd00::4]:7946".parse().unwrap();
 
     machine.set_seeds([ipv6_seed], now);
@@ -383,10 +378,10 @@ fn unanswered_ipv6_seed_delays_an_ipv4_node_only_if_it_awaits_both_families() {
 }
 
 #[test]
-fn patient_seed_gate_waits_for_the_first_poll_but_not_for_a_failed_provider() {
+fn bootstrap_waits_until_a_poll_succeeds() {
     let now = now();
     let expected_servers = 3;
-    let mut machine = machine_with_gate(expected_servers, SeedGate::Patient, now);
+    let mut machine = machine_expecting(expected_servers, now);
 
     // A provider has no result because its first poll is running. Bootstrap waits, with the reason `unheard_seeds`.
     let mut provider =
@@ -397,6 +392,12 @@ fn patient_seed_gate_waits_for_the_first_poll_but_not_for_a_failed_provider() {
 
     // The poll ends without a result, so the provider has failed.
     provider.handle_poll(discovery::PollResult::Failed, now);
+    machine.set_providers(&[provider.clone().into()], now);
+    machine.finish_input(now);
+    assert!(reasons(&machine).contains(&"unheard_seeds"));
+
+    let empty = discovery::PollResult::Complete(discovery::Listing::default());
+    provider.handle_poll(empty, now);
     machine.set_providers(&[provider.into()], now);
     machine.finish_input(now);
     assert!(!reasons(&machine).contains(&"unheard_seeds"));

@@ -77,7 +77,10 @@ impl Machine {
             .adapt_to_link(longest_delay.unwrap_or_default());
 
         let seeds_to_check = if may_bootstrap {
-            self.seeds.wait.due_checks(&unanswered, now)
+            // Another host may have the address of a stopped instance, so only seeds are dialled.
+            let mut checks = self.seeds.wait.due_checks(&unanswered, now);
+            checks.retain(|(addr, _)| self.seeds.discovery.seeds().contains_key(addr));
+            checks
         } else {
             Vec::new()
         };
@@ -492,6 +495,10 @@ impl Machine {
         if (has_new_voters || has_new_source) && !has_changed {
             self.quorum.index += 1;
         }
+        if has_new_voters {
+            self.request_trust_review();
+        }
+        self.pass_affiliation_to_gossip();
     }
 
     /// Returns the members that must not count towards the quorum, because this node has not heard from them recently.
@@ -580,12 +587,26 @@ impl Machine {
     /// Copies changed members from gossip into the cached membership view and into bootstrap's.
     pub(super) fn sync_membership(&mut self, now: Instant) {
         let mut urgency = Urgency::None;
+        let mut has_changed = false;
         while let Some(id) = self.gossip.poll_change() {
-            let member = self.gossip.member(id);
+            let member = self.admitted_member(id, now);
             if urgency < Urgency::Immediate {
                 urgency = urgency.max(self.evaluation().urgency(id, member.as_ref()));
             }
             self.set_member(id, member, now);
+            has_changed = true;
+        }
+
+        for id in self.review_trust(now) {
+            let member = self.admitted_member(id, now);
+            self.set_member(id, member, now);
+            // Gossip's entry is the same, but readers see another.
+            self.gossip.offset_index(1);
+            urgency = Urgency::Immediate;
+            has_changed = true;
+        }
+        if has_changed {
+            self.vouch_for_newcomers(now);
         }
 
         let previous_index = self.membership.index;

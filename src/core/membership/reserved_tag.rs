@@ -55,6 +55,8 @@ reserved_tags! {
     KnownEjections = "chronik.known_ejections",
     /// The maintenance window, as `VERSION:SECONDS`.
     Maintenance = "chronik.maintenance",
+    /// The id of a gossip key that the agent will use once every member has it.
+    PendingKey = "chronik.pending_key",
     /// How far the server's data has advanced.
     Position = "chronik.position",
     /// The host's report for a recovery from the store, as JSON.
@@ -77,11 +79,15 @@ reserved_tags! {
     Successor = "chronik.successor",
     /// The digests of the instances that the agent has found to be gone.
     Terminated = "chronik.terminated",
+    /// The member's `Standing`. It is not gossiped: each agent adds it to its own list.
+    Trust = "chronik.trust",
     /// What the agent knows about missing voters, while the agents keep their list.
     VoterNotes = "chronik.voter_notes",
     /// A request for fewer voters. A running voter is removed only if all voters' agents make it, so neither a
     /// half-finished rollout nor an older agent can shrink the cluster.
     Voters = "chronik.voters",
+    /// The latest members that an agent that polls for the others has found in its providers' lists.
+    Vouched = "chronik.vouched",
 }
 
 impl ReservedTag {

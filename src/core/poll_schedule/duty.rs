@@ -11,7 +11,10 @@ use std::{
 };
 
 use crate::{
-    membership::{Member, Membership, ReservedTag, datacenter},
+    membership::{
+        Member, Membership, ReservedTag, datacenter,
+        standing::{self, Standing},
+    },
     node::{NodeId, Role},
     quorum::{Missing, Quorum},
 };
@@ -61,6 +64,27 @@ pub fn announcement<'a>(providers: impl Iterator<Item = (&'a str, bool)>) -> Opt
         return None;
     }
     Some(entries.join(","))
+}
+
+/// Returns true if the agent `me` ranks among the trusted ones that poll, and others may be on standby.
+pub(crate) fn polls_for_others(me: NodeId, membership: &Membership) -> bool {
+    fn group_of(member: &Member) -> Option<(&str, Option<&str>)> {
+        Some((
+            ReservedTag::Seeds.of(&member.tags)?,
+            datacenter::of(&member.tags),
+        ))
+    }
+
+    let Some(own_group) = membership.members.get(&me).and_then(group_of) else {
+        return false;
+    };
+
+    // The members are sorted by id.
+    let mut pollers = membership
+        .active()
+        .filter(|member| group_of(member) == Some(own_group) && standing::is_trusted(member))
+        .take(POLLING_AGENTS);
+    membership.members.len() > POLLING_AGENTS && pollers.any(|member| member.id == me)
 }
 
 /// An agent's part in polling a provider.
@@ -129,7 +153,9 @@ impl PollView<'_> {
 
             group_size += 1;
             // Agents whose provider works come first, and then those with the lowest ids.
-            if (is_failing_there, member.id) < (is_failing, self.me) {
+            // An untrusted agent cannot vouch for newcomers, so servers do not leave the polling to it.
+            let may_stand_in = me.role != Role::Server || standing::is_trusted(member);
+            if may_stand_in && (is_failing_there, member.id) < (is_failing, self.me) {
                 ahead += 1;
             }
         }
@@ -155,6 +181,14 @@ impl PollView<'_> {
         let lost_seeds = down.filter(|member| seeds.contains(&member.addr)).count();
 
         lost_seeds + self.quorum.missing.len()
+    }
+
+    /// Returns when the latest member arrived that is ignored, because no provider has listed it.
+    pub(super) fn last_unlisted_arrival(&self) -> Option<Instant> {
+        let ignored = self
+            .others()
+            .filter(|member| Standing::of(member) == Some(Standing::Ignored));
+        ignored.map(|member| member.since).max()
     }
 
     /// Returns true if this node has a vote or may get one.

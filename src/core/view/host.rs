@@ -1,6 +1,7 @@
 //! Decides whether clients can use one member's host, from its agent's announcement or from probes.
 
 use std::{
+    collections::BTreeSet,
     net::IpAddr,
     sync::Arc,
     time::{Duration, Instant},
@@ -14,17 +15,17 @@ use super::{
 };
 use crate::{
     gossip::Silence,
-    membership::{Member, MemberStatus, check_results},
+    membership::{Member, MemberStatus, check_results, standing::Standing},
     mode::shows_server,
-    node::{Endpoints, Role},
+    node::{EndpointName, Endpoints, Role},
 };
 
 /// Time for which a host has the benefit of the doubt. It outlasts a blip, a pause and a quick restart.
 pub(super) const GRACE_TIME: Duration = Duration::from_secs(5);
 /// Time for which a service stays listed after its agent has left. It covers an upgrade of the package or the image.
 const HOLD_AFTER_LEAVE: Duration = Duration::from_secs(60);
-/// The same after a failure, and Kubernetes' longest delay before a restart. It is limited because a host without an
-/// agent cannot be drained.
+/// The same after a failure, if no other host offers the service. It is Kubernetes' longest delay before a restart, and
+/// is limited because a host without an agent cannot be drained.
 const HOLD_AFTER_FAILURE: Duration = Duration::from_secs(300);
 /// The same for a host with a server, while no verdict would reveal that the server hangs.
 const HOLD_WITHOUT_VERDICT: Duration = Duration::from_secs(120);
@@ -195,9 +196,15 @@ impl Host {
     }
 
     /// Returns the host's entry in the view, if it has one. `has_lost_only_gossip` is true if this agent is cut off,
-    /// but reaches the services of other hosts.
-    pub(super) fn usable(&self, has_lost_only_gossip: bool, now: Instant) -> Option<UsableMember> {
-        if self.is_replaced || self.is_misaddressed {
+    /// but reaches the services of other hosts. If the host's agent has crashed, the entry lacks the `dispensable` endpoints.
+    pub(super) fn usable(
+        &self,
+        has_lost_only_gossip: bool,
+        dispensable: &BTreeSet<EndpointName>,
+        now: Instant,
+    ) -> Option<UsableMember> {
+        let is_ignored = Standing::of(&self.member) == Some(Standing::Ignored);
+        if self.is_replaced || self.is_misaddressed || is_ignored {
             return None;
         }
         let is_active = self.member.status.is_active();
@@ -223,7 +230,8 @@ impl Host {
                     self.shows_life(finding, now)
                 }
             };
-            if is_usable {
+            let is_withdrawn = self.has_crashed(now) && dispensable.contains(name);
+            if is_usable && !is_withdrawn {
                 endpoints.insert(name.clone(), self.announced.endpoints[name].clone());
             }
         }
@@ -244,6 +252,11 @@ impl Host {
             server: Arc::new(server),
             ..self.announced
         })
+    }
+
+    /// Returns true if the agent has gone without notice, so that nothing shows who answers the probes at its address.
+    pub(super) fn has_crashed(&self, now: Instant) -> bool {
+        self.member.status == MemberStatus::Failed && !self.is_confirmed && !self.is_in_grace(now)
     }
 
     pub(super) fn record_listing(&mut self, is_listed: bool, completeness: Completeness) {

@@ -34,13 +34,29 @@ const OPEN: ProbeOutcome = ProbeOutcome::Open { was_seen: false };
 /// The member number of the agent under test.
 const THIS_AGENT: u8 = 1;
 
+#[test]
+fn crashed_agents_service_stays_for_five_minutes_only_while_no_other_host_offers_it() {
+    let mut agent = TestAgent::with_live_peers([2, 3]);
+    agent.metadata(THIS_AGENT).endpoints.clear();
+    agent.set_peer_status(3, Failed);
+    agent.advance_seconds(5);
+    assert_eq!(agent.view_members(), [THIS_AGENT, 2]);
+
+    agent.metadata(2).endpoints.clear();
+    agent.advance_seconds(294);
+    assert_eq!(agent.view_members(), [THIS_AGENT, 2, 3]);
+
+    agent.advance_seconds(1);
+    assert_eq!(agent.view_members(), [THIS_AGENT, 2]);
+}
+
 /// A peer's agent stops, but the service on its host keeps accepting connections.
 #[test]
 fn service_outlives_its_agent_for_a_limited_time() {
     let running_peer = 2;
     let stopped_peer = 3;
 
-    for (status, grace_seconds) in [(Left, 60), (Failed, 300)] {
+    for (status, grace_seconds) in [(Left, 60), (Failed, 5)] {
         let mut agent = TestAgent::with_live_peers([running_peer, stopped_peer]);
         agent.service_probe_result = OPEN;
 
@@ -558,6 +574,7 @@ fn survivor_of_a_pair_excuses_a_blip_but_no_refusal() {
         (Refused, 1, false),
     ] {
         let mut agent = TestAgent::with_live_peers([2]);
+        agent.metadata(THIS_AGENT).endpoints.clear();
         agent.gossip_probe_result = Refused;
         agent.set_peer_status(2, Failed);
 
@@ -623,6 +640,9 @@ fn open_port_behind_a_proxy_keeps_an_endpoint_for_only_five_seconds() {
 fn unreachable_member_is_probed_only_at_an_address_that_is_its_own() {
     for is_proven in [true, false] {
         let mut agent = TestAgent::with_live_peers([2]);
+        for other in [THIS_AGENT, 2] {
+            agent.metadata(other).endpoints.clear();
+        }
         agent.are_addresses_proven = is_proven;
         agent.unreachable.insert(id(3));
 

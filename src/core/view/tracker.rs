@@ -1,7 +1,7 @@
 //! Keeps the [`View`] current, and asks for the probes on which it depends.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
     sync::Arc,
     time::{Duration, Instant},
@@ -18,7 +18,7 @@ use super::{
 use crate::{
     gossip::Silence,
     membership::{Member, MemberStatus, Membership},
-    node::NodeId,
+    node::{EndpointName, NodeId},
 };
 
 /// With more live members, only agents that have clients probe, so that a service is not flooded when its agent restarts.
@@ -274,9 +274,16 @@ impl ViewTracker {
                 .values()
                 .any(|host| host.is_unaccounted_for() && host.is_serving(now));
 
+        // To an agent that is cut off, all others look crashed.
+        let dispensable = if is_cut_off {
+            BTreeSet::new()
+        } else {
+            self.dispensable_endpoints(now)
+        };
+
         let mut members = Vec::with_capacity(self.hosts.len());
         for host in self.hosts.values_mut() {
-            let usable = host.usable(has_lost_only_gossip, now);
+            let usable = host.usable(has_lost_only_gossip, &dispensable, now);
             host.record_listing(usable.is_some(), completeness);
             members.extend(usable);
         }
@@ -290,6 +297,27 @@ impl ViewTracker {
             ..View::new(completeness, members)
         });
         true
+    }
+
+    /// Returns the endpoints for which clients do not need the hosts of crashed agents, because another host offers them.
+    fn dispensable_endpoints(&self, now: Instant) -> BTreeSet<EndpointName> {
+        let mut names = BTreeSet::new();
+        let hosts = self.hosts.values();
+        if !hosts
+            .clone()
+            .any(|host| host.has_crashed(now) && host.is_serving(now))
+        {
+            return names;
+        }
+
+        for host in hosts.filter(|host| !host.has_crashed(now)) {
+            if let Some(usable) = host.usable(false, &BTreeSet::new(), now)
+                && !usable.is_draining
+            {
+                names.extend(usable.endpoints.keys().cloned());
+            }
+        }
+        names
     }
 
     fn assess_activity(&self, view: &View, now: Instant) -> Activity {

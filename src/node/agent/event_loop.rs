@@ -26,6 +26,7 @@ use std::{
 
 use chronik_core::{
     machine::Machine,
+    membership::standing,
     signing::NodeKey,
     wire::{KeyChange, Keyring, MAX_DATAGRAM},
 };
@@ -620,7 +621,9 @@ impl EventLoop {
         // fault may run under a temporary identity, whose members must not replace the cached peers of the stored one.
         if !is_leaving && self.machine.fault().is_none() {
             let members = self.machine.membership().members.values();
-            let others = members.filter(|member| member.id != self.about.id);
+            // The next run trusts the cached members.
+            let others =
+                members.filter(|member| member.id != self.about.id && standing::is_trusted(member));
             let listed = others.filter(|member| self.sources.view.tracker.is_listed(member.id));
             self.peer_cache.save_if_changed(listed, now);
         }

@@ -5,6 +5,7 @@ use std::{net::SocketAddr, sync::Arc};
 use chronik_core::{
     gossip::{self, Peer, Settings},
     machine::Machine,
+    membership::ReservedTag,
     string_enum::StringEnum as _,
     wire::KeyChange,
 };
@@ -26,12 +27,13 @@ use super::{
         handler::{self, Handler},
         user_events::UserEventTask,
     },
+    pending_key::{self, KeyUse},
     publishing::publish_snapshots::{Publisher, SnapshotSources},
     quarantine::Clearance,
     seeds::{cloud_tags, provider_updates, seed_polling},
     state::{
         load::{StartupState, load_startup_state},
-        restore::{prepare_machine, restore_recovery, start_gossip},
+        restore::{prepare_machine, restore_recovery, start_gossip, trust_settings},
         succession_store::SuccessionStore,
     },
     system::{clock, new_key, system_rng},
@@ -78,6 +80,8 @@ pub struct Agent {
     pub(super) is_outer: bool,
     /// True if a server has been started beside this node, and may have stored its address.
     pub(super) has_started_server: bool,
+    /// True if the agent announces its gossip key, but does not use it yet.
+    pub(super) has_pending_key: bool,
 }
 
 /// The sockets on which the agent serves its clients.
@@ -101,7 +105,8 @@ impl Agent {
             .as_deref()
             .map(Token::read)
             .transpose()?;
-        Self::bind_with(LiveConfig::fixed(config, token), &AddressHints::default()).await
+        let configuration = LiveConfig::fixed(config, token);
+        Self::bind_with(configuration, &AddressHints::default(), KeyUse::AtOnce).await
     }
 
     /// Builds an agent that is ready to run: locks the state directory, binds the sockets, loads the node's identity,
@@ -112,6 +117,7 @@ impl Agent {
     pub(super) async fn bind_with(
         configuration: LiveConfig,
         hints: &AddressHints,
+        key_use: KeyUse,
     ) -> Result<Self, AgentError> {
         // Lock the state directory, and bind every socket. `clearance` says whether the stored identity may be used at
         // the advertised address. `quarantine` is `Some` if it may not.
@@ -158,6 +164,19 @@ impl Agent {
             Some(quarantine) => quarantine.cluster_name(&config),
             None => config.cluster.clone(),
         };
+        let may_hold_key_back =
+            key_use == KeyUse::AfterRollout && quarantine.is_none() && !cached.is_empty();
+        let pending_key = if may_hold_key_back {
+            pending_key::new_key_id(&config)?
+        } else {
+            None
+        };
+        let encryption = match pending_key {
+            Some(_) => None,
+            None => key_reload::load_at_startup(&config, bound, &mut system_rng())?,
+        };
+        pending_key::record(&config, encryption.is_none());
+
         let settings = Settings {
             cluster,
             timing: core_settings::timing(&config),
@@ -167,7 +186,7 @@ impl Agent {
             former: previous_epoch,
             metadata,
             cached,
-            encryption: key_reload::load_at_startup(&config, bound, &mut system_rng())?,
+            encryption,
             read_record: gossip::Record::read,
             seed: rng.next_u64(),
         };
@@ -192,6 +211,14 @@ impl Agent {
         let gossip = start_gossip(settings, &config, &remembered, started.instant)?;
         let machine_rng = StdRng::from_rng(&mut rng);
         let mut machine = Machine::new(gossip, bootstrap, node, machine_rng, started.instant);
+        machine.limit_trust(trust_settings(&config, &remembered)?);
+        if let Some(id) = pending_key {
+            machine.set_tag(
+                ReservedTag::PendingKey,
+                Some(&id.to_string()),
+                started.instant,
+            );
+        }
 
         // There is one poller for each `--retry-join` spec, and an invalid spec fails the start.
         let pollers = seed_polling::create_pollers(&config, bound, &mut rng)?;
@@ -205,7 +232,7 @@ impl Agent {
         // Before its first input, the machine learns that no provider has answered, whether its state is unsaved or
         // unusable, and the stored history of membership changes. It also gets back a stored `voters recover` request,
         // if this kind of server recovers at its next start.
-        prepare_machine(&mut machine, &config, &about, &pollers, on_disk);
+        prepare_machine(&mut machine, &about, &pollers, on_disk);
         history_store::restore(&mut machine, &config.state_dir, started.instant);
         restore_recovery(&mut machine, &state, driver, started);
 
@@ -284,6 +311,7 @@ impl Agent {
             may_change_address,
             is_outer,
             has_started_server,
+            has_pending_key: pending_key.is_some(),
         })
     }
 

@@ -1,4 +1,4 @@
-//! Runs the agent as a process: handles signals, and restarts the agent after a reset or a change of address.
+//! Runs the agent as a process: handles signals, and restarts the agent after a reset, a change of address or the rollout of a key.
 
 use chronik_os::{
     fd_limit,
@@ -20,6 +20,7 @@ use super::{
     error::AgentError,
     event_loop::AgentExit,
     instance::Agent,
+    pending_key::{self, KeyUse},
     state::future_start,
     stranded,
     system::clock,
@@ -69,18 +70,20 @@ async fn run_until_left(
     let (mut reloader, configuration) = ConfigReloader::new(config, sources, levels)?;
 
     let mut hints = AddressHints::default();
+    let mut key_use = KeyUse::AfterRollout;
     loop {
         let running = run_until_restart(
             configuration.clone(),
             &mut reloader,
             &mut hints,
+            &mut key_use,
             log,
             &mut signals,
         );
         match Box::pin(running).await? {
             AgentExit::Left => return Ok(()),
             AgentExit::StartOver => tracing::info!("starting over as a new node"),
-            AgentExit::Moved => tracing::info!("restarting with a new address or identity"),
+            AgentExit::Moved => tracing::info!("restarting with a new address, identity or key"),
         }
     }
 }
@@ -90,13 +93,14 @@ async fn run_until_restart(
     configuration: LiveConfig,
     reloader: &mut ConfigReloader,
     hints: &mut AddressHints,
+    key_use: &mut KeyUse,
     log: &Log,
     signals: &mut Signals,
 ) -> Result<AgentExit, AgentError> {
     // Binding records the new address, so read the previous one first.
     let config = configuration.now().config.clone();
     let previous_ip = LocationRecord::read(&config.state_dir).map(|record| record.home.addr.ip());
-    let mut agent = Agent::bind_with(configuration, hints).await?;
+    let mut agent = Agent::bind_with(configuration, hints, *key_use).await?;
 
     let handle = agent.handle();
     let current = handle.snapshot().about.advertised;
@@ -104,6 +108,7 @@ async fn run_until_restart(
     // An outer address is on no interface, so no change of the interfaces is a reason to give it up.
     let is_automatic = advertise::is_automatic(config.advertise.as_ref(), config.bind);
     let is_outer = agent.is_outer;
+    let has_pending_key = agent.has_pending_key;
     let is_first_choice = hints.preferred.is_none() && !is_outer;
     let may_return_to_previous_ip = is_automatic && is_first_choice;
     let follows_seeds = agent.may_change_address && is_first_choice;
@@ -164,6 +169,10 @@ async fn run_until_restart(
                     "a listed instance leads back to this agent; the agent is moving to that address"
                 );
                 hints.outer.push(outer);
+            }
+            () = pending_key::wait_for_rollout(&handle), if has_pending_key => {
+                tracing::info!("no member lacks the new gossip key; the agent begins to use it");
+                *key_use = KeyUse::AtOnce;
             }
             () = future_start::wait_for_corrected_clock(&handle, || clock().unix_ms()) => tracing::warn!(
                 "this agent once started under a clock that was over a year ahead; it is correcting its start time"

@@ -24,6 +24,7 @@ pub struct Settings {
     pub founders: Option<Vec<NodeId>>,
     pub cluster_id: Option<ClusterId>,
     pub join_only: bool,
+    /// Always `strict`.
     pub seed_gate: String,
     pub role: Role,
     pub cluster: ClusterName,
@@ -42,6 +43,8 @@ pub struct Settings {
     pub http: Vec<String>,
     pub encrypt_key_file: Option<String>,
     pub require_encryption: bool,
+    #[serde(default)]
+    pub trust_network: Vec<String>,
     pub http_allow_host: Vec<String>,
     pub http_token_file: Option<String>,
     pub state_dir: String,

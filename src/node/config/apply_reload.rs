@@ -129,7 +129,7 @@ mod tests {
     fn with_changed(flag: &Flag) -> ConfigBuilder {
         // Every flag accepts at least one of these.
         let candidates = "true 3 1s 2m 10.0.0.1:1 web=:80 web=tcp decision=true /backups \
-                          strict observer etcd zstd wan json debug 0186645a-4ba7-8b32-b5ad-8e5678da2ace";
+                          10.0.0.0/8 observer etcd zstd wan json debug 0186645a-4ba7-8b32-b5ad-8e5678da2ace";
         let default = flag.show(&ConfigBuilder::default());
 
         for value in candidates.split(' ') {

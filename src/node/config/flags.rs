@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use chronik_core::{
-    bootstrap::{InvalidFounderCount, SeedGate},
+    bootstrap::InvalidFounderCount,
     node::{NodeId, Role},
     string_enum::StringEnum,
 };
@@ -83,16 +83,13 @@ pub const FLAGS: &[Flag] = &[
         show: |flags| to_strings(flags.join_only.then_some(true)),
     },
     Flag {
-        name: "seed-gate",
-        arity: FlagArity::One("GATE"),
-        help: "What to do if a discovered seed address does not respond: `patient` bootstraps without it after a \
-               timeout, `strict` waits indefinitely",
+        name: "trust-network",
+        arity: FlagArity::Many("CIDR", Comma),
+        help: "Without a gossip key, a network whose agents may take seats and offer services although no provider \
+               lists them. Repeatable",
         default: None,
-        set: |flags, given| given.store_one(&mut flags.seed_gate, parse_value::seed_gate),
-        show: |flags| match flags.seed_gate {
-            SeedGate::Patient => to_strings(["patient"]),
-            SeedGate::Strict => to_strings(["strict"]),
-        },
+        set: |flags, given| given.store_many(&mut flags.trusted_networks, parse_value::network),
+        show: |flags| to_strings(&flags.trusted_networks),
     },
     Flag {
         name: "replace-voters",
@@ -649,7 +646,6 @@ pub fn words(name: &str) -> Vec<&'static str> {
         "profile" => all::<Profile>(),
         "log-format" => all::<LogFormat>(),
         "log-level" => vec!["error", "warn", "info", "debug", "trace", "off"],
-        "seed-gate" => vec!["patient", "strict"],
         "server" => [all::<Kind>(), vec![chronik_servers::ServerFlag::API]].concat(),
         "on" => all::<EventName>(),
         "join-only" | "require-encryption" | "aws-report-unhealthy" => vec!["true", "false"],
@@ -815,7 +811,7 @@ mod tests {
         ("founders", &[ID]),
         ("cluster-id", &[ID]),
         ("join-only", &["true"]),
-        ("seed-gate", &["strict"]),
+        ("trust-network", &["10.1.0.0/16"]),
         ("replace-voters", &["true"]),
         ("role", &["observer"]),
         ("cluster", &["blue"]),

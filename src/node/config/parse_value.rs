@@ -8,7 +8,7 @@ use std::{
 };
 
 use chronik_core::{
-    bootstrap::{MOST_FOUNDERS, SeedGate},
+    bootstrap::MOST_FOUNDERS,
     node::{InvalidName, TagKey, check_endpoint, check_tag_value},
     string_enum::StringEnum,
 };
@@ -62,10 +62,7 @@ pub(super) fn advertise(text: &str) -> Result<Advertise, String> {
     };
 
     if name.contains('/') {
-        let network: IpNet = name
-            .parse()
-            .map_err(|_| "is not a network; write it as 10.0.0.0/8 or fd00::/8".to_owned())?;
-        return Ok(Advertise::Network(network, port));
+        return Ok(Advertise::Network(network(name)?, port));
     }
 
     if !is_interface_name(name) {
@@ -409,12 +406,9 @@ pub(super) fn count(text: &str) -> Result<NonZeroU16, String> {
     })
 }
 
-pub(super) fn seed_gate(text: &str) -> Result<SeedGate, String> {
-    match text {
-        "patient" => Ok(SeedGate::Patient),
-        "strict" => Ok(SeedGate::Strict),
-        _ => Err("is not one of patient, strict".to_owned()),
-    }
+pub(super) fn network(text: &str) -> Result<IpNet, String> {
+    text.parse()
+        .map_err(|_| "is not a network; write it as 10.0.0.0/8 or fd00::/8".to_owned())
 }
 
 pub(super) fn parse_bool(text: &str) -> Result<bool, String> {

@@ -4,7 +4,7 @@ use std::{net::SocketAddr, num::NonZeroU16, path::PathBuf, time::Duration};
 
 use chronik_backup::{KeyFile, StoreUrl, source::RestoreSource};
 use chronik_core::{
-    bootstrap::{ClusterId, NamedFounders, SeedGate},
+    bootstrap::{ClusterId, NamedFounders},
     node::{ClusterName, NodeName, Role, Tags},
 };
 use chronik_providers::{Spec, SpecError};
@@ -46,8 +46,8 @@ pub struct ConfigBuilder {
     pub cluster_id: Option<ClusterId>,
     /// `--join-only`: never bootstrap a cluster.
     pub join_only: bool,
-    /// `--seed-gate`: whether an unresponsive seed blocks bootstrap temporarily or indefinitely.
-    pub seed_gate: SeedGate,
+    /// `--trust-network`: networks whose agents are trusted without a gossip key.
+    pub trusted_networks: Vec<ipnet::IpNet>,
     /// `--role`: server or observer.
     pub role: Role,
     /// `--cluster`: the cluster name.
@@ -135,7 +135,7 @@ impl Default for ConfigBuilder {
             founders: None,
             cluster_id: None,
             join_only: false,
-            seed_gate: SeedGate::Patient,
+            trusted_networks: Vec::new(),
             role: Role::Server,
             cluster: "chronik"
                 .parse()

@@ -44,6 +44,10 @@ impl OwnNetworks {
         Ok(Self(networks.collect()))
     }
 
+    pub(crate) fn into_vec(self) -> Vec<IpNet> {
+        self.0
+    }
+
     fn has_address(&self, ip: IpAddr) -> bool {
         self.0.iter().any(|network| network.addr() == ip)
     }

@@ -58,7 +58,9 @@ pub(super) const VOTER_HOSTS: StateFile =
 pub(super) const EJECTED: StateFile = file("ejected.json", Pretty(1), Ignore, Keep, UseReserve);
 pub(super) const SERVER_USER: StateFile = file("server-user.json", Compact(1), Ignore, Keep, Fail);
 pub(super) const DATA_DIR: StateFile = file("data-dir.json", Compact(1), Ignore, MoveAside, Fail);
-const ALL: [StateFile; 22] = [
+pub(super) const PLAIN_GOSSIP: StateFile =
+    file("plain-gossip.json", Compact(1), Ignore, MoveAside, Fail);
+const ALL: [StateFile; 23] = [
     NODE,
     PEERS,
     PEER_IDS,
@@ -81,6 +83,7 @@ const ALL: [StateFile; 22] = [
     EJECTED,
     SERVER_USER,
     DATA_DIR,
+    PLAIN_GOSSIP,
 ];
 
 /// One file of the state directory, with the rules for reading and writing it.

@@ -4,7 +4,8 @@
 //! the host dies.
 
 use chronik_core::{
-    membership::{MemberStatus, datacenter},
+    key_rollout,
+    membership::{MemberStatus, ReservedTag, datacenter, standing::Standing},
     problem_code::Code,
 };
 
@@ -57,6 +58,9 @@ pub(super) fn notes(situation: &Situation<'_>, listed: &[Problem]) -> Vec<Proble
 
     notes.extend(unresponsive_members(situation, listed));
     notes.extend(closed_ports(situation));
+    notes.extend(pending_key(situation));
+    notes.extend(unlisted_members(situation, Standing::Ignored));
+    notes.extend(unlisted_members(situation, Standing::Remembered));
     // During an outage or a recovery, such a server may have to stay stopped.
     if situation.phase == Phase::Quorate {
         notes.extend(stopped_non_voters(situation, listed));
@@ -162,6 +166,50 @@ fn unreachable(situation: &Situation<'_>, host: &HostState) -> Option<Problem> {
     let mut problem = Problem::new(Code::MemberUnreachable, Some(name), message);
     problem.degrades = host.has_vote() || situation.phase != Phase::Quorate;
     Some(problem.with_fix(fix))
+}
+
+/// Names the members that keep a new gossip key from being used.
+fn pending_key(situation: &Situation<'_>) -> Option<Problem> {
+    let facts = situation.facts;
+    let mut members = facts.membership.active();
+    let key = members.find_map(|member| ReservedTag::PendingKey.of(&member.tags))?;
+
+    let lacking = key_rollout::members_without(key, facts.membership, facts.now);
+    let names = sorted(lacking.map(|member| member.name.to_string()).collect());
+    let problem = if names.is_empty() {
+        let message = format!("gossip is not encrypted yet, but every member has the key {key}");
+        Problem::note(Code::KeyPending, None, message).with_fix("wait a few seconds")
+    } else {
+        let hosts = list(&names);
+        let message =
+            format!("gossip is not encrypted yet, because the key {key} is missing on {hosts}");
+        let fix = format!("restart the agent on {hosts} with that key in --encrypt-key-file");
+        Problem::note(Code::KeyPending, only_host(&names), message).with_fix(fix)
+    };
+    Some(problem)
+}
+
+/// Names the live members of this `standing`, which no provider lists.
+fn unlisted_members(situation: &Situation<'_>, standing: Standing) -> Option<Problem> {
+    let names = names_of(situation, |host| {
+        host.has_agent() && situation.member(host).and_then(Standing::of) == Some(standing)
+    });
+    if names.is_empty() {
+        return None;
+    }
+
+    let hosts = list(&names);
+    let message = match standing {
+        Standing::Remembered => format!(
+            "no provider lists {hosts}, so a replacement would get no seat and offer no service"
+        ),
+        Standing::Ignored | Standing::Reader => format!(
+            "no provider lists {hosts}, so the seats, services and events leave out {hosts}"
+        ),
+    };
+    let fix = "if such a host belongs to this deployment, have a provider list it, or start the other agents \
+               with --trust-network CIDR; otherwise stop its agent, and correct its seeds";
+    Some(Problem::note(Code::MemberUnlisted, only_host(&names), message).with_fix(fix))
 }
 
 /// Names the agents that are suspected, or that keep being suspected.

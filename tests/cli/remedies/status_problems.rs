@@ -23,7 +23,7 @@ const SOURCES: [&str; 4] = [
 ];
 
 /// The code of each problem in those files, with the test in which its fix ends it.
-const TESTS: [(&str, &str); 19] = [
+const TESTS: [(&str, &str); 21] = [
     (
         "BelowTarget",
         "test_interrupted_replacement_is_finished_by_hand",
@@ -58,9 +58,14 @@ const TESTS: [(&str, &str); 19] = [
         "HostUnlisted",
         "host_unlisted_ends_once_the_platform_lists_the_host",
     ),
+    ("KeyPending", "key_is_added_by_a_rolling_restart"),
     (
         "MemberFailed",
         "member_failed_ends_with_the_printed_command_despite_a_namesake",
+    ),
+    (
+        "MemberUnlisted",
+        "member_unlisted_is_a_note_until_the_member_is_trusted",
     ),
     (
         "MemberUnreachable",

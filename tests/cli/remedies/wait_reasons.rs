@@ -229,7 +229,7 @@ fn report_voters(
 }
 
 /// Three of six seeds never answer. With `--bootstrap-expect 3`, they could form a second cluster, so the three live
-/// agents wait until an operator declares one of them gone.
+/// agents wait until an operator declares them gone.
 #[test]
 fn too_many_servers_ends_once_the_dead_are_vouched_for() {
     let slots = agent_slots(6);
@@ -252,13 +252,13 @@ fn too_many_servers_ends_once_the_dead_are_vouched_for() {
         let source = "listed by provider static, number 1 of `chronik-agent discovery`), which never answered";
         assert!(message.contains(source), "{message}");
 
-        // With one of them declared gone, the two silent hosts are too few to bootstrap a second cluster.
-        let gone = dead[0];
         assert!(
             message.contains("`chronik-agent bootstrap vouch --gone ADDR|ID`"),
             "{message}"
         );
-        assert_command_succeeds(agent, &format!("bootstrap vouch --gone {gone}"));
+        for gone in dead {
+            assert_command_succeeds(agent, &format!("bootstrap vouch --gone {gone}"));
+        }
     }
 
     for agent in &agents {
@@ -266,20 +266,13 @@ fn too_many_servers_ends_once_the_dead_are_vouched_for() {
     }
 }
 
-/// With `--seed-gate strict`, agents wait indefinitely for every seed, and the fourth is down. They bootstrap once
+/// Agents wait indefinitely for every seed, and the fourth is down. They bootstrap once
 /// the suggested `bootstrap vouch` has declared it gone on each of them.
 #[test]
 fn unheard_seeds_ends_once_the_dead_are_vouched_for() {
     let slots = agent_slots(4);
     let all_seeds = seeds(&slots);
-    let flags = [
-        "--bootstrap-expect",
-        "3",
-        "--join",
-        &all_seeds,
-        "--seed-gate",
-        "strict",
-    ];
+    let flags = ["--bootstrap-expect", "3", "--join", &all_seeds];
     let agents: Vec<AgentProcess> = slots[..3].iter().map(|slot| slot.start(&flags)).collect();
     let dead = slots[3].gossip.as_str();
 
@@ -418,8 +411,8 @@ fn key_was_copied_ends_by_a_reset() {
     const COPY: usize = 1;
 
     let slots = agent_slots(4);
-    let all_seeds = seeds(&slots);
-    let flags = ["--bootstrap-expect", "3", "--join", &all_seeds];
+    let seeds_without_copy = format!("{},{}", slots[ORIGINAL].gossip, seeds(&slots[2..]));
+    let flags = ["--bootstrap-expect", "3", "--join", &seeds_without_copy];
     create_state_of_agent_that_has_voted(&slots[ORIGINAL]);
     fs::create_dir(slots[COPY].dir.0.join("state")).unwrap();
     fs::copy(
@@ -1039,16 +1032,13 @@ fn start_two_clusters_and_outsider() -> SplitBrain {
     for agent in &agents {
         assert_eq!(agent.get("/v1/bootstrap").status(), 200);
     }
-    let both = format!("{},{}", slots[0].gossip, slots[3].gossip);
-    let outsider = start(&slots[6], &["--join-only"], &both);
-    poll_until(Duration::from_secs(10), || {
-        let joined = run(["join", &agents[0].http_flag(), &slots[3].gossip]);
-        if joined.code == 0 {
-            Ok(())
-        } else {
-            Err(joined.stdout)
-        }
-    });
+    // A voter of each cluster now has the other among its seeds.
+    let all = seeds(&slots[..6]);
+    for at in [0, 3] {
+        agents[at].kill();
+        agents[at] = start(&slots[at], &expect, &all);
+    }
+    let outsider = start(&slots[6], &["--join-only"], &all);
 
     let second_cluster = agents.split_off(3);
     SplitBrain {

@@ -254,10 +254,12 @@ impl BootstrapFaultRun {
             self.start(node);
         }
 
-        // A server that knew the others only through one that is gone needs the provider to find them.
+        // A server that knew the others only through one that is gone needs the provider to find them. It no longer
+        // lists those that are gone.
         let addrs: Vec<_> = self
             .nodes
             .iter()
+            .filter(|node| self.world.is_running(**node))
             .map(|node| Simulation::addr_of(*node))
             .collect();
         self.nodes

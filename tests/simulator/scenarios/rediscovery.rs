@@ -191,9 +191,9 @@ fn new_server_is_found_only_if_failed_pollers_are_replaced() {
     }
 }
 
-/// Of three servers and 27 observers, only three agents may keep polling the provider, each every 20 to 30 s.
+/// Of three servers and 27 observers that no provider lists, only three of each may keep polling, every 20 to 30 s.
 #[test]
-fn three_agents_poll_for_a_settled_fleet() {
+fn few_agents_poll_for_a_settled_fleet() {
     let seed = 1;
     let observers = 27;
     let no_mutant = None;
@@ -207,7 +207,7 @@ fn three_agents_poll_for_a_settled_fleet() {
     let pollers = 3;
     let fewest = pollers * 300 / 30;
     let margin = 2;
-    let most = pollers * 300 / 20 + margin;
+    let most = 2 * pollers * 300 / 20 + margin;
     assert!((fewest..=most).contains(&calls), "{calls}");
 }
 

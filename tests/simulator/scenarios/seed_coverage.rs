@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use chronik_core::{
-    bootstrap::{Author, GoneTarget, Reason, SeedGate},
+    bootstrap::{Author, GoneTarget, Reason},
     node::Role,
 };
 
@@ -16,10 +16,10 @@ const NEW: [HostIndex; 3] = [2, 3, 4];
 
 /// The outage outlasts the ten minutes for which the old hosts' addresses are kept.
 #[test]
-fn failed_lookup_never_opens_the_strict_gate() {
+fn failed_lookup_never_opens_the_gate() {
     for mutant in [None, Some(PollMutant::PartialIsComplete)] {
         for fails_from_the_start in [false, true] {
-            let mut world = new_hosts_cut_off_from_old(SeedGate::Strict, mutant);
+            let mut world = new_hosts_cut_off_from_old(mutant);
             if fails_from_the_start {
                 world.fail_lookups(&NEW, &OLD);
             }
@@ -37,8 +37,8 @@ fn failed_lookup_never_opens_the_strict_gate() {
 }
 
 #[test]
-fn failed_poll_holds_the_strict_gate_although_no_earlier_seed_is_awaited() {
-    let mut world = new_hosts_cut_off_from_old(SeedGate::Strict, None);
+fn failed_poll_holds_the_gate_although_no_earlier_seed_is_awaited() {
+    let mut world = new_hosts_cut_off_from_old(None);
     world.start_all(&NEW);
     for host in NEW {
         world.set_provider_down(host, true);
@@ -52,52 +52,67 @@ fn failed_poll_holds_the_strict_gate_although_no_earlier_seed_is_awaited() {
 }
 
 #[test]
-fn patient_gate_waits_ten_seconds_for_a_failed_lookup() {
-    let mut world = new_hosts_cut_off_from_old(SeedGate::Patient, None);
-    world.fail_lookups(&NEW, &OLD);
-    world.start_all(&NEW);
-
-    assert!(!bootstraps_within(&mut world, 9 * SECOND));
-    assert_eq!(causes(&world), ["lookup_failed"]);
-    assert!(bootstraps_within(&mut world, 5 * SECOND));
-}
-
-#[test]
-fn silent_instance_holds_a_bootstrap_only_if_it_is_clearly_older_and_drops_packets() {
-    for (age, drops_packets, mutant, holds) in [
-        (5 * MINUTE, true, None, true),
-        (4 * MINUTE, true, None, false),
-        (5 * MINUTE, false, None, false),
-        (5 * MINUTE, true, Some(PollMutant::IgnoresAge), false),
+fn silent_instance_holds_a_bootstrap_and_is_named_if_it_is_clearly_older_and_drops_packets() {
+    for (age, drops_packets, mutant, cause) in [
+        (5 * MINUTE, true, None, "instance_unreachable"),
+        (4 * MINUTE, true, None, "unheard_seeds"),
+        (5 * MINUTE, false, None, "unheard_seeds"),
+        (
+            5 * MINUTE,
+            true,
+            Some(PollMutant::IgnoresAge),
+            "unheard_seeds",
+        ),
     ] {
-        let mut world = new_hosts_cut_off_from_old(SeedGate::Patient, mutant);
+        let mut world = new_hosts_cut_off_from_old(mutant);
         world.set_instance_age(&OLD, age);
         if !drops_packets {
             world.heal();
         }
         world.start_all(&NEW);
 
-        let limit = if holds { 5 * MINUTE } else { 14 * SECOND };
-        assert_eq!(
-            bootstraps_within(&mut world, limit),
-            !holds,
-            "{age:?}, {drops_packets}, {mutant:?}"
-        );
+        assert!(!bootstraps_within(&mut world, 5 * MINUTE));
+        assert_eq!(causes(&world), [cause], "{age:?}, {drops_packets}");
+    }
+}
+
+/// A warm pool's instances are launched together with the hosts that run.
+#[test]
+fn stopped_instance_holds_a_bootstrap_only_if_it_is_clearly_older() {
+    for (age, mutant, holds) in [
+        (5 * MINUTE, None, true),
+        (4 * MINUTE, None, false),
+        (5 * MINUTE, Some(PollMutant::IgnoresAge), false),
+    ] {
+        let mut world = new_hosts_cut_off_from_old(mutant);
+        world.set_instance_age(&OLD, age);
+        world.list_as_stopped(&OLD);
+        world.start_all(&NEW);
+
+        assert_eq!(bootstraps_within(&mut world, 5 * MINUTE), !holds, "{age:?}");
+        if holds {
+            assert_eq!(causes(&world), ["instance_unreachable"]);
+            vouch_for_old_hosts(&mut world);
+            assert!(bootstraps_within(&mut world, MINUTE));
+        }
     }
 }
 
 #[test]
 fn wait_for_older_instances_ends_with_each_of_its_fixes() {
-    for fix in ["open the port", "stop them", "vouch"] {
-        let mut world = new_hosts_cut_off_from_old(SeedGate::Patient, None);
+    for fix in ["open the port", "terminate them", "vouch"] {
+        let mut world = new_hosts_cut_off_from_old(None);
         world.set_instance_age(&OLD, 60 * MINUTE);
         world.start_all(&NEW);
         world.run_for(MINUTE);
         assert_eq!(causes(&world), ["instance_unreachable"]);
 
         match fix {
-            "open the port" => world.heal(),
-            "stop them" => list(&mut world, &NEW, &NEW),
+            "open the port" => {
+                world.heal();
+                world.start_all(&OLD);
+            }
+            "terminate them" => list(&mut world, &NEW, &NEW),
             _ => vouch_for_old_hosts(&mut world),
         }
 
@@ -108,7 +123,7 @@ fn wait_for_older_instances_ends_with_each_of_its_fixes() {
 /// That host knows nothing of the older instances, so the others must refuse its ballot.
 #[test]
 fn host_without_a_list_cannot_bootstrap_beside_older_instances() {
-    let mut world = new_hosts_cut_off_from_old(SeedGate::Patient, None);
+    let mut world = new_hosts_cut_off_from_old(None);
     world.set_instance_age(&OLD, 60 * MINUTE);
     world.set_provider_down(NEW[0], true);
     world.start_all(&NEW);
@@ -119,7 +134,7 @@ fn host_without_a_list_cannot_bootstrap_beside_older_instances() {
 #[test]
 fn new_server_soon_sees_that_it_is_listed() {
     for mutant in [None, Some(PollMutant::NoHurry)] {
-        let mut world = new_hosts_cut_off_from_old(SeedGate::Patient, mutant);
+        let mut world = new_hosts_cut_off_from_old(mutant);
         list(&mut world, &NEW, &OLD);
         world.start(NEW[0]);
         world.run_for(5 * SECOND);
@@ -135,7 +150,7 @@ fn new_server_soon_sees_that_it_is_listed() {
 #[test]
 fn host_that_is_never_listed_makes_few_additional_calls() {
     for (role, most_calls) in [(Role::Server, 31), (Role::Observer, 14)] {
-        let mut world = new_hosts_cut_off_from_old(SeedGate::Patient, None);
+        let mut world = new_hosts_cut_off_from_old(None);
         list(&mut world, &NEW, &OLD);
         world.change_settings(NEW[0], |plan| plan.role = role);
 
@@ -174,13 +189,10 @@ fn voters_see_within_a_minute_that_a_missing_voter_is_unlisted() {
 }
 
 /// Returns five hosts that the provider lists, and on which no agent runs yet.
-fn new_hosts_cut_off_from_old(seed_gate: SeedGate, mutant: Option<PollMutant>) -> Simulation {
+fn new_hosts_cut_off_from_old(mutant: Option<PollMutant>) -> Simulation {
     let mut world = Simulation::new(1);
     world.poll_mutant = mutant;
-    let settings = SimBootstrapSettings {
-        seed_gate,
-        ..SimBootstrapSettings::expect(3)
-    };
+    let settings = SimBootstrapSettings::expect(3);
     let all: Vec<_> = (0..5)
         .map(|_| world.add_server(settings.clone(), vec![]))
         .collect();

@@ -198,8 +198,10 @@ fn each_mutant_is_caught() {
     ];
 
     for (mutant, action, expected) in cases {
-        let violation = (0..100).find_map(|seed| {
-            let mut fleet = ServiceFleet::start(12, seed, Some(mutant));
+        // A failed agent's host is offered only if no other has a service, which needs a small fleet.
+        let mut runs = (0..100).flat_map(|seed| [(12, seed), (2, seed)]);
+        let violation = runs.find_map(|(size, seed)| {
+            let mut fleet = ServiceFleet::start(size, seed, Some(mutant));
             run_events(&mut fleet, &[("mutant", action)]).err()
         });
 

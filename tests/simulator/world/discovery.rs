@@ -9,7 +9,7 @@ use std::{
 };
 
 use chronik_core::{
-    discovery::{self, Gap, Listing, PollResult, ProviderSeeds, ProviderTraits, RunningInstance},
+    discovery::{self, Gap, LaunchedInstance, Listing, PollResult, ProviderSeeds, ProviderTraits},
     gossip::ExchangeId,
     node::NodeId,
     poll_schedule::{Poll, PollIntervals, PollOutcome, PollSchedule, PollView},
@@ -29,6 +29,7 @@ const INTERVALS: PollIntervals = PollIntervals {
 const TRAITS: ProviderTraits = ProviderTraits {
     is_fixed: false,
     finds_all_hosts: true,
+    is_inventory: true,
     is_rationed: true,
 };
 
@@ -46,6 +47,8 @@ pub(crate) enum PollMutant {
     NoHurry,
     /// A voter leaves the polling to others although it misses another voter.
     VoterOnStandby,
+    /// A member may act although no provider lists it.
+    TrustsEveryone,
 }
 
 /// A host's provider and peer cache. A host without a provider has fixed seeds that never become outdated.
@@ -58,6 +61,8 @@ pub(super) struct SimDiscovery {
     unresolved: Vec<SocketAddr>,
     /// How long before the simulation this host was launched.
     age: Duration,
+    /// True if the cloud lists this host as stopped.
+    is_stopped: bool,
     /// `None` until the process has polled.
     schedule: Option<PollSchedule>,
     seeds: Option<ProviderSeeds>,
@@ -110,6 +115,12 @@ impl Simulation {
     pub(crate) fn set_instance_age(&mut self, hosts: &[HostIndex], age: Duration) {
         for host in hosts {
             self.hosts[*host].discovery.age = age;
+        }
+    }
+
+    pub(crate) fn list_as_stopped(&mut self, hosts: &[HostIndex]) {
+        for host in hosts {
+            self.hosts[*host].discovery.is_stopped = true;
         }
     }
 
@@ -292,13 +303,21 @@ impl Simulation {
             if let Some(other) = self.by_addr.get(addr)
                 && self.poll_mutant != Some(PollMutant::IgnoresAge)
             {
-                let instance = RunningInstance {
+                let instance = LaunchedInstance {
                     id: format!("i-{other}"),
                     launched: launched(*other),
                 };
-                listing.running.insert(*addr, instance);
+                if self.hosts[*other].discovery.is_stopped {
+                    listing.stopped.insert(*addr, instance);
+                } else {
+                    listing.running.insert(*addr, instance);
+                }
             }
         }
+        listing.addrs.retain(|addr| {
+            let other = self.by_addr.get(addr);
+            other.is_none_or(|other| !self.hosts[*other].discovery.is_stopped)
+        });
 
         if discovery.unresolved.is_empty()
             || self.poll_mutant == Some(PollMutant::PartialIsComplete)

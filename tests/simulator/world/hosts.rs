@@ -101,6 +101,9 @@ impl Simulation {
         if self.ignores_starvation {
             gossip.ignore_starvation();
         }
+        if self.ignores_lineage {
+            gossip.ignore_lineage();
+        }
         gossip.remember(&host.discovery.cached, true, self.now);
         if host.bootstrap_settings.is_some() {
             self.start_machine(node, gossip, record);

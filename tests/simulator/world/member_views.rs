@@ -59,6 +59,11 @@ impl Simulation {
         self.hosts[node].process.as_ref().unwrap().gossip()
     }
 
+    /// False for a host that has not started since it was wiped.
+    pub(crate) fn has_state(&self, node: HostIndex) -> bool {
+        self.hosts[node].disk.is_some()
+    }
+
     pub(crate) fn id(&self, node: HostIndex) -> NodeId {
         self.hosts[node].disk.as_ref().unwrap().bootstrap.node_id()
     }

@@ -10,18 +10,19 @@ use std::{
 use chronik_core::{
     bootstrap::{
         self, BallotTiming, BootstrapPolicy, ClusterId, Decision, DirectiveScope,
-        EstablishedReport, FounderExpectation, NodeRecord, Reason, SeedGate, ServerJoinMethod,
-        ServerReport, VoterRef,
+        EstablishedReport, FounderExpectation, NodeRecord, Reason, ServerJoinMethod, ServerReport,
+        VoterRef,
     },
     gossip::Gossip,
     machine::Machine,
     node::Role,
     quorum::Quorum,
     succession::Participation,
+    trust::TrustSettings,
 };
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
-use super::{HostIndex, Simulation, network::SimEvent, process::SimProcess};
+use super::{HostIndex, Simulation, discovery::PollMutant, network::SimEvent, process::SimProcess};
 
 /// Interval of a server's heartbeats.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
@@ -34,7 +35,6 @@ pub(crate) const REPLACE_AFTER: Duration = Duration::from_secs(600);
 pub(crate) struct SimBootstrapSettings {
     pub(crate) role: Role,
     pub(crate) expect: Option<NonZeroU16>,
-    pub(crate) seed_gate: SeedGate,
     pub(crate) admission: BootstrapPolicy,
     pub(crate) join_method: ServerJoinMethod,
     pub(crate) directive_scope: DirectiveScope,
@@ -50,7 +50,6 @@ impl SimBootstrapSettings {
         Self {
             role: Role::Server,
             expect: NonZeroU16::new(expect),
-            seed_gate: SeedGate::Patient,
             admission: BootstrapPolicy::Found,
             join_method: ServerJoinMethod::Free,
             directive_scope: DirectiveScope::Here,
@@ -350,11 +349,16 @@ impl Simulation {
             terms: plan.expect.map(FounderExpectation::Count),
             admission: plan.admission,
             entry: plan.join_method,
-            seed_gate: plan.seed_gate,
             directive_scope: plan.directive_scope,
             timing: plan.timing,
         };
         let mut machine = Machine::new(gossip, config, record, rng, self.now);
+        if self.poll_mutant != Some(PollMutant::TrustsEveryone) {
+            machine.limit_trust(TrustSettings {
+                remembered: host.discovery.cached.values().copied().collect(),
+                ..TrustSettings::default()
+            });
+        }
         machine.set_seeds(host.seeds.iter().copied(), self.now);
         if let Some((participation, stored)) = host.succession.clone() {
             machine.start_succession(participation, stored, self.rng.random(), self.now);

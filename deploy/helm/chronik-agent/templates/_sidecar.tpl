@@ -64,8 +64,6 @@ spec:
         - {name: CHRONIK_AGENT_BOOTSTRAP_EXPECT, value: {{ int .Values.bootstrapExpect | quote }}}
         - {name: CHRONIK_AGENT_RETRY_JOIN, value: 'provider=k8s label_selector="{{ join "," $selector }}"{{ if (.Values.rbac).readNodes }} node_zones=true{{ end }}'}
         {{- end }}
-        # New pods must not bootstrap while a pod that may have data is silent.
-        - {name: CHRONIK_AGENT_SEED_GATE, value: strict}
         - {name: CHRONIK_AGENT_SERVER, value: {{ empty $tls | ternary $server.kind (print "etcd=" $url) | quote }}}
         # Host names, because a pod gets a new IP address each time it starts.
         - {name: CHRONIK_AGENT_ENDPOINT, value: {{ join "," $endpoints | quote }}}

@@ -196,6 +196,8 @@ impl Bootstrap {
             self.outcome
                 .warnings
                 .extend(self.inputs.protocols().warning());
+            let foreign_seeds = self.inputs.protocols().foreign_seed_warning();
+            self.outcome.warnings.extend(foreign_seeds);
         }
     }
 

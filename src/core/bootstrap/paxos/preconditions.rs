@@ -6,7 +6,7 @@ use super::{electorate::Electorate, instance::PaxosInstance};
 use crate::{
     bootstrap::{
         cluster::{founder_expectation::FounderExpectation, initial_config::ClusterId},
-        config::{BootstrapPolicy, SeedGate},
+        config::BootstrapPolicy,
         decision::{
             inputs::DecisionInputs,
             reason::{
@@ -30,9 +30,6 @@ pub(crate) struct BallotPreconditions {
     /// The servers that are currently eligible as initial cluster members, including this one unless `--founders` omits
     /// it. Empty if this agent is not configured to bootstrap.
     pub(crate) eligible: BTreeSet<NodeId>,
-    /// The next time at which bootstrap stops waiting for one of the unresponsive seeds, so that the preconditions must
-    /// be checked again. `None` if no such timeout is running.
-    pub(crate) next_deadline: Option<Instant>,
 }
 
 impl BallotPreconditions {
@@ -53,7 +50,6 @@ impl BallotPreconditions {
         reasons.extend(incompatible);
 
         let mut eligible = BTreeSet::new();
-        let mut next_deadline = None;
         if config.role == Role::Observer {
             reasons.push(Reason::Observer);
         } else if let BootstrapPolicy::Only(cluster_id) = config.admission {
@@ -67,9 +63,8 @@ impl BallotPreconditions {
             // their reasons would wrongly describe it as silent.
             if !has_incompatible_peer {
                 check_server_limit(inputs, paxos, expectation, &eligible, now, &mut reasons);
-                let lookup_timeout = check_coverage(inputs, now, &mut reasons);
-                let seed_timeout = check_seeds(inputs, now, &mut reasons);
-                next_deadline = lookup_timeout.into_iter().chain(seed_timeout).min();
+                check_coverage(inputs, &mut reasons);
+                check_seeds(inputs, now, &mut reasons);
             }
         } else {
             reasons.push(Reason::ExpectNotSet);
@@ -78,11 +73,7 @@ impl BallotPreconditions {
         if !has_incompatible_peer {
             reasons.extend(isolation_reason(inputs));
         }
-        Self {
-            reasons,
-            eligible,
-            next_deadline,
-        }
+        Self { reasons, eligible }
     }
 }
 
@@ -332,89 +323,51 @@ fn name_with_id(inputs: &DecisionInputs, id: NodeId) -> String {
     }
 }
 
-/// Checks that the providers' lists are complete. Returns the time at which the wait for a failed lookup ends.
-fn check_coverage(
-    inputs: &DecisionInputs,
-    now: Instant,
-    reasons: &mut Vec<Reason>,
-) -> Option<Instant> {
-    let config = inputs.config();
-    let is_strict = config.seed_gate == SeedGate::Strict;
-
+/// Checks that the providers' lists are complete and current, because a missing host may belong to a cluster.
+fn check_coverage(inputs: &DecisionInputs, reasons: &mut Vec<Reason>) {
     let coverage = inputs.seed_coverage();
     // A list is partial while an outage hides some of a provider's instances.
     if coverage.has_outage {
         let remedy = "wait until it ends; the provider's warning in the log has details";
         reasons.push(WaitCause::PARTIAL_SEEDS.reason("", remedy));
     }
-    // A provider's first poll is always awaited. Only the strict gate goes on waiting if that poll has failed.
-    let awaits_provider = is_strict && inputs.peer_view().unheard_providers;
-    if coverage.is_first_poll_running || awaits_provider {
+    if inputs.peer_view().unheard_providers {
         reasons.push(Reason::UnheardProviders);
     }
     if coverage.is_address_pending {
         reasons.push(WaitCause::ADDRESS_PENDING.reason("", "wait a few seconds"));
     }
-
-    // A name that cannot be looked up is awaited for as long as a seed that does not answer.
-    if is_strict {
-        if coverage.is_outdated || coverage.unresolved_since.is_some() {
-            reasons.push(failed_lookup_reason());
-        }
-        return None;
+    if coverage.has_failed_lookup {
+        let remedy =
+            "fix the lookup that `chronik-agent discovery` shows, or remove it from the seeds";
+        reasons.push(WaitCause::LOOKUP_FAILED.reason("", remedy));
     }
-
-    let times_out_at = coverage.unresolved_since? + config.timing.patience;
-    if times_out_at <= now {
-        return None;
-    }
-    reasons.push(failed_lookup_reason());
-    Some(times_out_at)
 }
 
-fn failed_lookup_reason() -> Reason {
-    let remedy = "fix the lookup that `chronik-agent discovery` shows, or remove it from the seeds";
-    WaitCause::LOOKUP_FAILED.reason("", remedy)
-}
-
-/// Checks that every seed has answered or timed out. A timeout does not count with the strict gate, while the seed's
-/// protocol is unchecked, or for an older instance that drops packets. Returns the time at which the next seed times out.
-fn check_seeds(
-    inputs: &DecisionInputs,
-    now: Instant,
-    reasons: &mut Vec<Reason>,
-) -> Option<Instant> {
-    let config = inputs.config();
-    let is_strict = config.seed_gate == SeedGate::Strict;
-
+/// Checks that every seed has answered, because a silent one may belong to a cluster.
+fn check_seeds(inputs: &DecisionInputs, now: Instant, reasons: &mut Vec<Reason>) {
     let mut older = Vec::new();
     let mut awaited = Vec::new();
-    let mut timeouts = Vec::new();
     for (addr, listing) in &inputs.peer_view().unanswered_seeds {
         // Skip addresses that an operator has declared gone.
         if !inputs.electorate().silent.contains(addr) {
             continue;
         }
 
-        let times_out_at = listing.since + config.timing.patience;
-        let has_timed_out = times_out_at <= now;
-        if has_timed_out && let Some(instance) = inputs.protocols().unreachable.get(addr) {
-            older.push(format!("{instance} at {addr}"));
-        }
-        // A seed whose protocol check has not finished may be an incompatible agent of a running cluster.
-        if is_strict || !has_timed_out || inputs.protocols().unchecked.contains(addr) {
-            awaited.push(describe_unanswered_seed(inputs, *addr, now));
-        }
-        if !is_strict && !has_timed_out {
-            timeouts.push(times_out_at);
+        // Until then, the first connection to the instance may still be under way.
+        let is_overdue = listing.since + inputs.config().timing.patience <= now;
+        match inputs.protocols().unreachable.get(addr) {
+            Some(instance) if is_overdue => older.push(format!("{instance} at {addr}")),
+            _ => awaited.push(describe_unanswered_seed(inputs, *addr, now)),
         }
     }
 
     if !older.is_empty() {
-        let remedy = "if they belong to another deployment, as in another VPC, give this one another \
-                      tag; if to this one, open the gossip port between these hosts, for TCP and \
-                      UDP; if an instance belongs to no cluster, stop it or run `chronik-agent \
-                      bootstrap vouch --gone ADDR` (on every waiting agent if there is no gossip key)";
+        let remedy = "start those that are stopped, and open the gossip port between these hosts, for \
+                      TCP and UDP; if they belong to another deployment, as in another VPC, give this \
+                      one another tag; if an instance has no data, as in a warm pool, run \
+                      `chronik-agent bootstrap vouch --gone ADDR` (on every waiting agent if there is \
+                      no gossip key)";
         let names = DisplayList(older).to_string();
         reasons.push(WaitCause::INSTANCE_UNREACHABLE.reason(&names, remedy));
     }
@@ -423,5 +376,4 @@ fn check_seeds(
             addrs: DisplayList(awaited),
         });
     }
-    timeouts.into_iter().min()
 }

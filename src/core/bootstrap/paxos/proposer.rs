@@ -67,7 +67,6 @@ impl Proposer<'_> {
         if self.paxos.round().is_none() {
             if !reasons.is_empty() {
                 self.timers.reset_settle_timer();
-                self.timers.wake_at(preconditions.next_deadline);
                 return reasons;
             }
 

@@ -99,36 +99,27 @@ fn single_expected_server_bootstraps_alone() {
     assert_eq!(host.decision(), "bootstrap");
 }
 
-/// A seed that does not answer delays the ballot for ten seconds, or indefinitely with the strict gate.
 #[test]
-fn unresponsive_seed_is_skipped_after_timeout_unless_gate_is_strict() {
-    for (seed_gate, reason_after_timeout) in [
-        (SeedGate::Patient, "agreeing"),
-        (SeedGate::Strict, "unheard_seeds"),
-    ] {
-        let mut host = Host::new(Config {
-            seed_gate,
-            ..config_expecting(3)
-        });
-        let silent_seed: SocketAddr = "10.0.0.9:7946".parse().unwrap();
-        let listed = SeedListing {
-            since: host.now,
-            by: std::sync::Arc::new(["dns".into()].into()),
-        };
-        let mut view = PeerView {
-            unanswered_seeds: [(silent_seed, listed)].into(),
-            ..view_with_peers(2)
-        };
-        view.counted.silent.insert(silent_seed);
+fn unresponsive_seed_blocks_the_ballot_until_it_answers() {
+    let mut host = Host::new(config_expecting(3));
+    let silent_seed: SocketAddr = "10.0.0.9:7946".parse().unwrap();
+    let listed = SeedListing {
+        since: host.now,
+        by: std::sync::Arc::new(["dns".into()].into()),
+    };
+    let mut view = PeerView {
+        unanswered_seeds: [(silent_seed, listed)].into(),
+        ..view_with_peers(2)
+    };
+    view.counted.silent.insert(silent_seed);
 
-        host.set_peer_view(view);
-        host.wait(9 * SECOND);
-        assert_eq!(host.reasons(), ["unheard_seeds"], "{seed_gate:?}");
+    host.set_peer_view(view);
+    host.wait(600 * SECOND);
+    assert_eq!(host.reasons(), ["unheard_seeds"]);
 
-        // The timeout passes. The reason `agreeing` means that the ballot has started without the seed.
-        host.wait(3 * SECOND);
-        assert_eq!(host.reasons(), [reason_after_timeout], "{seed_gate:?}");
-    }
+    host.set_peer_view(view_with_peers(2));
+    host.wait(3 * SECOND);
+    assert_eq!(host.reasons(), ["agreeing"]);
 }
 
 /// The host accepts a proposal for three founders and restarts expecting two. That proposal may have been chosen, and

@@ -14,6 +14,7 @@ use super::{
     keyring_messages::{KeyReply, KeyRequest},
 };
 use crate::{
+    bootstrap::ClusterId,
     gossip::{
         identity::{
             duplicate_challenge::{Challenge, ChallengeProof},
@@ -103,6 +104,9 @@ pub(crate) enum Reply {
     /// The signed proof that the responder holds the same private key as the requester.
     #[n(7)]
     Proof(#[n(0)] ChallengeProof),
+    /// The responder belongs to another cluster than the one that the request names.
+    #[n(9)]
+    OtherCluster,
 }
 
 /// Datagrams embedded in a reply. Decoding limits their number: one message causes only a few, and a long list of empty
@@ -195,7 +199,16 @@ pub(crate) struct EncodedState {
     /// True in an exchange if the reply, like the request, needs only the records of the two nodes.
     #[n(8)]
     is_list_only: Option<bool>,
+    /// In a request or an identity, the ids of the clusters that the sender knows (see `join::lineage`).
+    #[n(9)]
+    lineage: Option<ByteVec>,
 }
+
+/// The ids of the present and former clusters that an agent knows.
+pub(crate) type Lineage = BTreeSet<ClusterId>;
+
+/// Maximum number of cluster ids that are read from a state. No agent stores as many.
+const MAX_LINEAGE: usize = 1_024;
 
 /// The sender of an identity query. No key yields this id, because it is not a version 8 UUID.
 const ANONYMOUS: [u8; NodeId::LEN] = [0xff; NodeId::LEN];
@@ -218,6 +231,24 @@ impl EncodedState {
             is_identity_query: Some(false),
             ..self
         }
+    }
+
+    /// Names the clusters that the sender knows.
+    pub(crate) fn with_lineage(self, lineage: &Lineage) -> Self {
+        let bytes = Vec::from_iter(lineage.iter().flat_map(|id| *id.as_bytes()));
+        Self {
+            lineage: (!bytes.is_empty()).then(|| bytes.into()),
+            ..self
+        }
+    }
+
+    pub(crate) fn lineage(&self) -> Lineage {
+        let bytes = self.lineage.as_deref().map_or(&[][..], Vec::as_slice);
+        let (ids, _) = bytes.as_chunks();
+        ids.iter()
+            .take(MAX_LINEAGE)
+            .map(|id| ClusterId::from(*id))
+            .collect()
     }
 
     /// Asks for a reply without the records of third nodes.
@@ -417,6 +448,7 @@ impl SharedState {
             is_partial: self.is_partial.then_some(true),
             is_identity_query: None,
             is_list_only: None,
+            lineage: None,
         }
     }
 

@@ -12,7 +12,7 @@ use crate::gossip::{
         tcp_messages::{self, DECLINED_ERROR, EmbeddedDatagrams, Reply, Request, SharedState},
     },
     identity::generation::StateSender,
-    identity_check::{IdentityOutcome, OWN_ADDRESS_ERROR, UNKNOWN_NODE_ERROR},
+    identity_check::{IdentityOutcome, OTHER_CLUSTER_ERROR, OWN_ADDRESS_ERROR, UNKNOWN_NODE_ERROR},
     inter_component_action::{Action, DialPurpose, Dissemination, OutboundRequest, SwimMessage},
     join::JoinDialResult,
     keyring_rpc,
@@ -222,6 +222,10 @@ impl Gossip {
                 Ok(())
             }
             Reply::Declined => Err(DECLINED_ERROR.to_owned()),
+            Reply::OtherCluster => {
+                self.parts.joining.mark_foreign(to);
+                Err(OTHER_CLUSTER_ERROR.to_owned())
+            }
             // `end_dial` handles the requests that have these replies, so here they answer the wrong request.
             Reply::Keys(_) | Reply::Proof(_) => Err(WireError::Foreign.to_string()),
             Reply::Swim(EmbeddedDatagrams(datagrams)) => {
@@ -427,7 +431,7 @@ impl Gossip {
             purpose: DialPurpose::SyncEntries,
             ..*dial
         };
-        let content = DialContent::encode(&self.entries_request(&difference));
+        let content = DialContent::encode(&self.entries_request(&difference, now));
         self.parts
             .link
             .continue_request(next, content, Recipient::Identified(recipient));
@@ -446,13 +450,13 @@ impl Gossip {
     ) {
         let dial = Action::Dial {
             to,
-            request: OutboundRequest::Entries(self.entries_request(difference), recipient),
+            request: OutboundRequest::Entries(self.entries_request(difference, now), recipient),
             purpose: DialPurpose::SyncEntries,
         };
         self.run_actions([dial], now);
     }
 
-    fn entries_request(&self, difference: &SyncDifference) -> Request {
+    fn entries_request(&self, difference: &SyncDifference, now: Instant) -> Request {
         let offered = self
             .parts
             .state_of(&difference.lacking, &difference.lacking_statuses);
@@ -463,7 +467,12 @@ impl Gossip {
         let statuses =
             (!statuses.is_empty()).then(|| tcp_messages::put_hashes(statuses.iter().copied()));
 
-        Request::SyncEntries(offered.encode().checked(), wanted, statuses)
+        let lineage = self
+            .parts
+            .joining
+            .lineage(&gossip_context!(self.parts, now));
+        let offered = offered.encode().checked().with_lineage(&lineage);
+        Request::SyncEntries(offered, wanted, statuses)
     }
 
     /// Brings the next sync forward if `difference` suggests that more is missing.

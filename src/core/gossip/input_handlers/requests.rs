@@ -36,6 +36,8 @@ enum Rejection {
     Invalid,
     /// Its sender runs a release that this agent refuses. The reply asks it to upgrade.
     Outdated,
+    /// Its sender belongs to another cluster.
+    OtherCluster,
 }
 
 impl Gossip {
@@ -76,6 +78,9 @@ impl Gossip {
         match reply {
             Ok(reply) => Some(self.parts.link.seal_reply(&reply, origin)),
             Err(Rejection::Outdated) => Some(self.parts.link.seal_upgrade_required(origin)),
+            Err(Rejection::OtherCluster) => {
+                Some(self.parts.link.seal_reply(&Reply::OtherCluster, origin))
+            }
             Err(Rejection::Invalid) => None,
         }
     }
@@ -181,7 +186,11 @@ impl Gossip {
             // The connection stays open for the real request.
             self.parts.link.expect_follow_up();
             let identity = SharedState::empty(self.parts.swim.me());
-            return Ok(Reply::State(identity.encode()));
+            let lineage = self
+                .parts
+                .joining
+                .lineage(&gossip_context!(self.parts, now));
+            return Ok(Reply::State(identity.encode().with_lineage(&lineage)));
         }
 
         let is_list_only = state.is_list_only();
@@ -243,6 +252,17 @@ impl Gossip {
         origin: Option<PacketOrigin>,
         now: Instant,
     ) -> Result<SharedState, Rejection> {
+        let context = gossip_context!(self.parts, now);
+        if let Ok(sender) = state.sender()
+            && !self
+                .parts
+                .joining
+                .is_related((sender.id, sender.addr()), state.lineage(), &context)
+        {
+            self.parts.link.count_refused();
+            return Err(Rejection::OtherCluster);
+        }
+
         let state = self
             .parts
             .decode_state(state)

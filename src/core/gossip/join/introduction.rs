@@ -95,6 +95,14 @@ impl Introductions {
             || self.callers.contains(&peer)
     }
 
+    pub(super) fn remembers(&self, peer: NodeId) -> bool {
+        self.remembered.contains(&peer)
+    }
+
+    pub(super) fn listed_at(&self, seed: SocketAddr) -> Option<Instant> {
+        self.listings.listed_at.get(&seed).copied()
+    }
+
     /// True if a provider has listed `addr` since the unknown node there was first seen.
     fn is_confirmed(&self, addr: SocketAddr, unknown: &UnknownNode) -> bool {
         self.listings
@@ -148,6 +156,10 @@ impl Introductions {
             .collect()
     }
 
+    pub(super) fn request_poll(&mut self) {
+        self.needs_poll = true;
+    }
+
     /// Returns true if the providers should be polled again because of an answer since the last call.
     pub(crate) fn take_poll_request(&mut self) -> bool {
         std::mem::take(&mut self.needs_poll)
@@ -162,8 +174,8 @@ impl Introductions {
         }
     }
 
-    /// Returns true if any node that answers at `addr` counts as introduced, so that its identity needs no check.
-    pub(super) fn introduces_anyone_at(
+    /// Returns true if any node that answers at `addr` counts as introduced.
+    fn introduces_anyone_at(
         &self,
         addr: SocketAddr,
         source: AddressSource,

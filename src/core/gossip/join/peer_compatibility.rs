@@ -27,6 +27,8 @@ pub(super) struct ProtocolChecks {
     dialled: BTreeMap<SocketAddr, Instant>,
     /// Seeds whose host refused or closed the latest connection.
     rejected: BTreeSet<SocketAddr>,
+    /// Seeds whose agent belongs to another cluster of the same name.
+    foreign: BTreeSet<SocketAddr>,
     /// Seeds whose protocol version must be checked before bootstrap may proceed.
     awaited: BTreeSet<SocketAddr>,
     /// True if the results of the protocol version checks have changed in a way that bootstrap needs to know about.
@@ -60,6 +62,18 @@ impl ProtocolChecks {
     /// Stops treating the agent at `addr` as incompatible.
     pub(super) fn clear(&mut self, addr: SocketAddr) {
         self.has_changed |= self.incompatible.remove(&addr).is_some();
+        self.has_changed |= self.foreign.remove(&addr);
+    }
+
+    pub(super) fn record_foreign(&mut self, seed: SocketAddr) {
+        if self.foreign.insert(seed) {
+            tracing::warn!(%seed, "the agent at a seed belongs to another cluster: remove that seed");
+            self.has_changed = true;
+        }
+    }
+
+    pub(super) fn foreign(&self) -> &BTreeSet<SocketAddr> {
+        &self.foreign
     }
 
     /// Forgets an address that is no longer a seed.

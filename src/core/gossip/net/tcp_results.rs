@@ -19,6 +19,10 @@ pub(crate) const DIAL_DROPPED_ERROR: &str =
 
 /// The result of decoding an inbound request frame.
 #[derive(Debug)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "it is only returned, never stored"
+)]
 pub(crate) enum InboundRequest {
     /// A request for the caller to handle (`None` if it is malformed). With encryption, the second field is the
     /// request's packet id and key, which are needed to encrypt the response.

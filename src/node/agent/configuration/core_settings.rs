@@ -96,7 +96,6 @@ pub(crate) fn bootstrap_config(
         terms: config.terms(),
         admission: config.admission,
         entry: join_method,
-        seed_gate: config.seed_gate,
         directive_scope,
         timing: ballot_timing(config.profile),
     }

@@ -34,8 +34,8 @@ pub(crate) fn load_at_startup(
         if !bound.ip().is_loopback() {
             tracing::warn!(
                 %bound,
-                "gossip is not encrypted: anyone who can reach this port can join and remove \
-                 members; create a gossip key with `chronik-agent keygen` and give every agent \
+                "gossip is not encrypted: anyone who can reach this port can read and disturb \
+                 it; create a gossip key with `chronik-agent keygen` and give every agent \
                  --encrypt-key-file"
             );
         }

@@ -7,16 +7,17 @@ use std::{
 };
 
 use chronik_core::{
-    bootstrap::SeedGate,
     gossip::{self, Gossip, Settings},
     machine::Machine,
     node::NodeId,
+    trust::TrustSettings,
 };
 use chronik_servers::{Driver, Recovery};
 
 use super::load::StateOnDisk;
 use crate::{
     config::Config,
+    net::outer_address::OwnNetworks,
     retry_join::ProviderPoller,
     snapshot::{AgentStartupInfo, Clock},
     storage::state_dir::{StateDir, recovery},
@@ -36,10 +37,21 @@ pub(crate) fn start_gossip(
     Ok(gossip)
 }
 
+/// Returns what the agent trusts besides its providers' lists.
+pub(crate) fn trust_settings(
+    config: &Config,
+    remembered: &BTreeMap<SocketAddr, NodeId>,
+) -> std::io::Result<TrustSettings> {
+    Ok(TrustSettings {
+        named_networks: config.trusted_networks.clone(),
+        own_networks: OwnNetworks::read()?.into_vec(),
+        remembered: remembered.values().copied().collect(),
+    })
+}
+
 /// Tells a new state machine what it must know before its first input.
 pub(crate) fn prepare_machine(
     machine: &mut Machine,
-    config: &Config,
     about: &AgentStartupInfo,
     pollers: &[ProviderPoller],
     on_disk: StateOnDisk,
@@ -52,8 +64,8 @@ pub(crate) fn prepare_machine(
     machine.set_providers(&providers, now);
 
     let is_dual_stack = about.bound.ip() == IpAddr::V6(Ipv6Addr::UNSPECIFIED);
-    if config.seed_gate == SeedGate::Strict && is_dual_stack {
-        // The strict gate needs a response from every reachable seed, and this socket reaches IPv4 and IPv6 ones.
+    if is_dual_stack {
+        // A bootstrap needs a response from every reachable seed, and this socket reaches IPv4 and IPv6 ones.
         machine.await_both_families();
     }
 

@@ -126,7 +126,7 @@ pub(crate) fn local(api: &Api, snapshot: &Snapshot) -> Local {
     Local {
         lacks_driver: driver.is_none(),
         is_incompatible: operator.launch.host().mismatch(now()).is_some(),
-        lacks_key: config.encrypt_key_file.is_none(),
+        lacks_key: snapshot.encryption.keys.is_empty(),
         is_repair_off: config.replace_failed.0.is_none(),
         is_in_maintenance: window_endpoint::status(api, snapshot).active,
         is_kept_out: can_be_kept_out

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
 use chronik_core::{
-    bootstrap::{BallotTiming, DisplayList, Reason, SeedGate},
+    bootstrap::{BallotTiming, DisplayList, Reason},
     gossip::Timing,
 };
 
@@ -239,22 +239,18 @@ fn seeds_of_both_address_families_do_not_block() {
     assert!(decided.is_some(), "\n{}", world.describe());
 }
 
-/// A bootstrap waits up to 10 s for a seed that does not answer.
 #[test]
-fn unresponsive_seed_delays_bootstrap_only_until_timeout() {
+fn bootstrap_waits_for_every_seed() {
     let mut world = Simulation::new(1);
     let bootstrap_expect = 3;
     let nodes = world.add_servers(3, bootstrap_expect);
-    let mut seeds: Vec<_> = (0..3).map(Simulation::addr_of).collect();
-    seeds.extend(dead_addrs(1));
+    let all: Vec<_> = (0..3).map(Simulation::addr_of).collect();
     for node in &nodes {
-        world.set_seeds(*node, seeds.clone());
+        world.set_seeds(*node, [all.clone(), dead_addrs(1)].concat());
     }
 
     world.start_all(&nodes);
-    world.run_for(9 * SECOND);
-
-    // Just before the timeout, the dead seed is the only reason to wait.
+    world.run_for(120 * SECOND);
     for node in &nodes {
         let [
             Reason::UnheardSeeds {
@@ -266,33 +262,6 @@ fn unresponsive_seed_delays_bootstrap_only_until_timeout() {
         };
         let unheard: Vec<_> = unheard.iter().map(|silent| silent.addr).collect();
         assert_eq!(unheard, dead_addrs(1), "host {node}");
-    }
-
-    let decided = world.run_until(5 * SECOND, |world| all_decided(world, &nodes, "bootstrap"));
-    assert!(decided.is_some(), "\n{}", world.describe());
-    assert_no_split_brain_or_reversed_decision(&world);
-}
-
-#[test]
-fn strict_seed_gate_waits_for_every_seed() {
-    let mut world = Simulation::new(1);
-    let bootstrap_expect = 3;
-    let nodes = world.add_servers(3, bootstrap_expect);
-    let all: Vec<_> = (0..3).map(Simulation::addr_of).collect();
-    for node in &nodes {
-        world.change_settings(*node, |plan| plan.seed_gate = SeedGate::Strict);
-        world.set_seeds(*node, [all.clone(), dead_addrs(1)].concat());
-    }
-
-    world.start_all(&nodes);
-    world.run_for(120 * SECOND);
-    for node in &nodes {
-        assert_eq!(
-            world.reason_codes(*node),
-            ["unheard_seeds"],
-            "host {node}\n{}",
-            world.describe()
-        );
     }
 
     // The dead address is no longer listed.

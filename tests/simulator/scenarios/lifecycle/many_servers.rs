@@ -22,10 +22,9 @@ fn servers_that_start_at_once_bootstrap_one_cluster() {
     }
 }
 
-/// All servers are each other's seeds. Two silent ones are too few for a cluster of their own, so the others may go
-/// ahead.
+/// All servers are each other's seeds. Even two silent ones may be the rest of a cluster.
 #[test]
-fn two_servers_that_never_start_do_not_block_bootstrap() {
+fn two_servers_that_never_start_block_bootstrap_while_they_are_listed() {
     let bootstrap_expect = 3;
     for count in [6, 7, 20] {
         for seed in 0..3 {
@@ -34,7 +33,13 @@ fn two_servers_that_never_start_do_not_block_bootstrap() {
 
             let (_never_started, started) = nodes.split_at(2);
             world.start_all(started);
+            world.run_for(30 * SECOND);
+            assert!(all_decided(&world, started, "wait"), "{}", world.describe());
 
+            let seeds = Vec::from_iter(started.iter().copied().map(Simulation::addr_of));
+            for node in started {
+                world.set_seeds(*node, seeds.clone());
+            }
             assert_three_bootstrap_and_the_rest_join(&mut world, started, seed);
         }
     }
@@ -71,9 +76,8 @@ fn partition_with_three_servers_on_each_side_delays_bootstrap_until_healed() {
     }
 }
 
-/// Two servers are too few for a cluster of their own, so they wait, while the others may bootstrap without them.
 #[test]
-fn two_isolated_servers_join_cluster_of_majority() {
+fn two_isolated_servers_delay_bootstrap_until_they_are_reached() {
     let bootstrap_expect = 3;
     for count in [6, 7, 20] {
         for seed in 0..2 {
@@ -83,9 +87,9 @@ fn two_isolated_servers_join_cluster_of_majority() {
             world.cut(minority, majority);
 
             world.start_all(&nodes);
-            assert_three_bootstrap_and_the_rest_join(&mut world, majority, seed);
+            world.run_for(30 * SECOND);
             assert!(
-                all_decided(&world, minority, "wait"),
+                all_decided(&world, &nodes, "wait"),
                 "{count} servers, seed {seed}\n{}",
                 world.describe()
             );

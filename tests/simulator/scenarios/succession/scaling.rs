@@ -329,6 +329,7 @@ fn voter_of_an_earlier_cluster_still_causes_a_conflict() {
 
     group.power_on(returning);
     group.poll_provider(returning);
+    group.poll_provider(newcomer);
     group.run_for(30 * SECOND);
 
     assert_eq!(group.cluster.world.decision_name(newcomer), "conflict");
@@ -348,6 +349,7 @@ fn stopped_voter_gives_up_its_cluster_once_the_others_are_terminated() {
 
         group.power_on(returning);
         group.poll_provider(returning);
+        group.poll_provider(newcomer);
 
         group.assert_reaches_full_quorum();
         assert_eq!(group.cluster_id_on(returning), second_cluster);

@@ -19,6 +19,8 @@ impl Deployment {
         });
 
         self.world.set_seeds(rival, vec![Simulation::addr_of(0)]);
+        self.world
+            .set_seeds(0, [0, 1, 2, rival].map(Simulation::addr_of).to_vec());
         self.run_for(Duration::from_secs(30));
     }
 

@@ -7,6 +7,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use chronik_core::membership::MemberStatus;
+
 use super::{
     MAX_CLIENTS,
     client::{Client, Roster, SYN_RETRY},
@@ -27,6 +29,8 @@ const CHECKED_PROBE_GAP: Duration = Duration::from_millis(3_200);
 const UNCHECKED_PROBE_GAP: Duration = Duration::from_millis(6_200);
 /// The survivor of a pair excuses three silent probes, because it cannot tell them from a blip of its own network.
 const EXCUSED_SILENCE: Duration = Duration::from_secs(6);
+/// A failed agent's service goes within this time if clients can do without it.
+const WITHDRAW_WITHIN: Duration = Duration::from_secs(7);
 /// The time within which an address that no agent reaches is recognised.
 const MISADDRESS_DROP_WITHIN: Duration = Duration::from_secs(20);
 
@@ -74,6 +78,8 @@ struct Expectation {
     /// True if the address was vacant for so long that a probe must have found that.
     was_seen_vacant: bool,
     was_misaddressed: bool,
+    /// The time since which the host's agent has failed, while the client has another host with a service.
+    dispensable_since: Option<Instant>,
 }
 
 impl Oracle {
@@ -98,6 +104,17 @@ impl Oracle {
             let is_cut_off = is_cut_off(from, hosts, world);
             let doubts_itself = client.is_none_or(|client| !client.tracker.current().is_complete());
 
+            let has_failed = |host: &WebHost| {
+                world.has_state(host.index)
+                    && world.status(from.index, host.index) == Some(MemberStatus::Failed)
+            };
+            let has_service = |host: &WebHost| {
+                host.check != Check::NoEndpoint
+                    && client.is_some_and(|client| client.offered.contains(&host.index))
+                    && !has_failed(host)
+            };
+            let has_alternative = !doubts_itself && hosts.iter().any(has_service);
+
             for host in hosts {
                 let expectation = self
                     .expectations
@@ -117,6 +134,9 @@ impl Oracle {
                 if from.is_misaddressed {
                     expectation.demand = None;
                 }
+
+                let is_dispensable = has_alternative && has_failed(host);
+                expectation.track_withdrawal(is_dispensable, world.now);
 
                 if let Some(client) = client {
                     expectation.check(client, host, world)?;
@@ -145,6 +165,7 @@ impl Expectation {
             vacant_since: None,
             was_seen_vacant: false,
             was_misaddressed: false,
+            dispensable_since: None,
         }
     }
 
@@ -250,6 +271,14 @@ impl Expectation {
         }
     }
 
+    fn track_withdrawal(&mut self, is_dispensable: bool, now: Instant) {
+        if is_dispensable {
+            self.dispensable_since.get_or_insert(now);
+        } else if self.dispensable_since.take().is_some() {
+            self.due_at = self.due_at.max(now + RETURN_WITHIN);
+        }
+    }
+
     fn demand_now(
         &self,
         from: &WebHost,
@@ -280,11 +309,14 @@ impl Expectation {
     }
 
     fn check(&self, client: &Client, host: &WebHost, world: &Simulation) -> Result<(), Violation> {
-        if world.now < self.due_at {
-            return Ok(());
-        }
+        let demand = match self.dispensable_since {
+            Some(since) if world.now >= since + WITHDRAW_WITHIN => Some(Demand::Omit),
+            Some(_) if self.demand == Some(Demand::Offer) => None,
+            _ if world.now < self.due_at => None,
+            _ => self.demand,
+        };
 
-        let fault = match (self.demand, client.offered.contains(&host.index)) {
+        let fault = match (demand, client.offered.contains(&host.index)) {
             (Some(Demand::Omit), true) => Fault::OffersDeadService,
             (Some(Demand::Offer), false) => Fault::OmitsWorkingService,
             _ => return Ok(()),

@@ -24,6 +24,11 @@ impl WaitCause {
         sentence: "incompatible agent at {}, which counts as down here",
         ..Self::INCOMPATIBLE_PEER
     };
+    pub(crate) const FOREIGN_SEED: Self = Self {
+        code: "foreign_seed",
+        degrades: false,
+        sentence: "the agents at these seeds belong to another cluster, and clusters never merge: {}",
+    };
     pub(crate) const FOUNDERS_NOT_UPGRADED: Self = Self {
         code: "founders_not_upgraded",
         degrades: true,
@@ -87,7 +92,7 @@ impl WaitCause {
     pub(crate) const INSTANCE_UNREACHABLE: Self = Self {
         code: "instance_unreachable",
         degrades: true,
-        sentence: "older instances are running but cannot be reached, and may already have a cluster: {}",
+        sentence: "older instances are stopped or cannot be reached, and may already have a cluster: {}",
     };
     pub(crate) const REMOVAL_UNVERIFIED: Self = Self {
         code: "removal_unverified",
@@ -159,6 +164,7 @@ impl WaitCause {
         Self::RECOVERY_ON_HOLD,
         Self::ENDPOINT_IN_USE,
         Self::VOTER_LIST_CHECK,
+        Self::FOREIGN_SEED,
         Self::PARTIAL_SEEDS,
         Self::LOOKUP_FAILED,
         Self::INSTANCE_UNREACHABLE,

@@ -2,10 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use chronik_core::{
-    bootstrap::{BootstrapPolicy, SeedGate},
-    string_enum::StringEnum as _,
-};
+use chronik_core::{bootstrap::BootstrapPolicy, string_enum::StringEnum as _};
 use chronik_os::private_file;
 
 use crate::{api::Settings, config::Config};
@@ -26,10 +23,7 @@ pub(crate) fn settings(config: &Config) -> Settings {
             BootstrapPolicy::Found | BootstrapPolicy::JoinOnly => None,
         },
         join_only: config.join_only,
-        seed_gate: match config.seed_gate {
-            SeedGate::Patient => "patient".to_owned(),
-            SeedGate::Strict => "strict".to_owned(),
-        },
+        seed_gate: "strict".to_owned(),
         role: config.role,
         cluster: config.cluster.clone(),
         node_name: config.node_name.clone(),
@@ -49,6 +43,11 @@ pub(crate) fn settings(config: &Config) -> Settings {
         http: config.http.iter().map(ToString::to_string).collect(),
         encrypt_key_file: display_path(config.encrypt_key_file.as_ref()),
         require_encryption: config.require_encryption,
+        trust_network: config
+            .trusted_networks
+            .iter()
+            .map(ToString::to_string)
+            .collect(),
         http_allow_host: config.http_allow_hosts.clone(),
         http_token_file: display_path(config.http_token_file.as_ref()),
         state_dir: config.state_dir.display().to_string(),

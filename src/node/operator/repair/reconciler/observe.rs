@@ -30,7 +30,7 @@ pub(crate) fn desired(config: &Config, handle: &Handle) -> Desired {
         replace_failed,
         is_timeout_explicit: config.flags.replace_failed.is_some(),
         is_in_maintenance,
-        has_gossip_key: config.encrypt_key_file.is_some(),
+        has_gossip_key: !handle.snapshot().encryption.keys.is_empty(),
         skips_periodic_comparison: config.no_periodic_comparison,
     }
 }

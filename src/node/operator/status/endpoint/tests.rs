@@ -198,6 +198,24 @@ fn host_unlisted_ends_once_the_platform_lists_the_host() {
     }
 }
 
+#[test]
+fn member_unlisted_is_a_note_until_the_member_is_trusted() {
+    let (api, ..) = fixture::api();
+    let mut snapshot = cluster();
+
+    for (standing, expected) in [
+        (Some("ignored"), vec!["member_unlisted"]),
+        (Some("remembered"), vec!["member_unlisted"]),
+        (Some("reader"), vec![]),
+        (None, vec![]),
+    ] {
+        ReservedTag::Trust.write(&mut metadata(&mut snapshot, 3).tags, standing);
+
+        let status = status(&api, &snapshot);
+        assert_eq!((status.health, codes(&status)), (Health::Healthy, expected));
+    }
+}
+
 fn metadata(snapshot: &mut Snapshot, node: u8) -> &mut Metadata {
     let members = &mut Arc::make_mut(&mut snapshot.membership).members;
     Arc::make_mut(&mut members.get_mut(&fixture::id(node)).unwrap().metadata)

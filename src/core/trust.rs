@@ -1,0 +1,308 @@
+//! Decides which members may act in the cluster if gossip has no key.
+//!
+//! Gossip admits every agent, and every agent may read. Only a trusted one may found the cluster, take a seat, be offered
+//! to clients or send events. No other module knows this rule: the member list that they all read shows an untrusted
+//! member as an observer that announces nothing.
+//!
+//! With a cloud or Kubernetes provider, the providers' lists are the credential. Other seeds may name only some of the
+//! hosts, so without such a provider, private addresses and this host's own networks are trusted too.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use ipnet::IpNet;
+
+use crate::{
+    bootstrap::{Cluster, PeerTable},
+    discovery::Discovery,
+    gossip::Gossip,
+    membership::{BootstrapSummary, Member, Metadata, ReservedTag, standing::Standing},
+    node::{Endpoints, NodeId, Role},
+};
+
+/// Age up to which a listing is about a member that arrives at its address. A cloud needs longer to reuse an address.
+const FRESH_LISTING: Duration = Duration::from_secs(10);
+/// Number of newcomers that an agent vouches for. An agent that has missed one polls for itself.
+const MAX_VOUCHED: usize = 20;
+/// Number of departed members that stay trusted.
+const MAX_DEPARTED: usize = 1_024;
+
+/// What an agent trusts besides its providers' lists.
+#[derive(Debug, Clone, Default)]
+pub struct TrustSettings {
+    /// The networks of `--trust-network`.
+    pub named_networks: Vec<IpNet>,
+    /// The networks of this host's interfaces.
+    pub own_networks: Vec<IpNet>,
+    /// The members that the agent trusted in its previous run.
+    pub remembered: BTreeSet<NodeId>,
+}
+
+/// The parts of the agent's state that show whether a member belongs to the deployment.
+#[derive(Clone, Copy)]
+pub(crate) struct Credentials<'a> {
+    pub(crate) gossip: &'a Gossip,
+    pub(crate) discovery: &'a Discovery,
+    pub(crate) peers: &'a PeerTable,
+    pub(crate) cluster: Option<&'a Cluster>,
+    /// True if this agent has `--bootstrap-expect` or `--founders`.
+    pub(crate) may_found: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Verdict {
+    Trusted,
+    Remembered,
+    Untrusted,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Entry {
+    arrived_at: Instant,
+    verdict: Verdict,
+}
+
+/// The trust in each member. A member that has been trusted stays so, which lets the cluster outlast a provider's outage.
+#[derive(Debug)]
+pub(crate) struct Trust {
+    settings: TrustSettings,
+    entries: BTreeMap<NodeId, Entry>,
+    departed: VecDeque<NodeId>,
+    /// The value of [`ReservedTag::Vouched`] of each trusted member that has one.
+    vouchers: BTreeMap<NodeId, String>,
+    /// The latest members that this agent has found in its providers' lists.
+    vouched: VecDeque<NodeId>,
+    /// True if a verdict may have changed without a change of its member.
+    needs_review: bool,
+}
+
+impl Trust {
+    pub(crate) fn new(settings: TrustSettings) -> Self {
+        Self {
+            settings,
+            entries: BTreeMap::new(),
+            departed: VecDeque::new(),
+            vouchers: BTreeMap::new(),
+            vouched: VecDeque::new(),
+            needs_review: false,
+        }
+    }
+
+    pub(crate) fn trusts(&self, id: NodeId) -> bool {
+        match self.entries.get(&id) {
+            Some(entry) => entry.verdict != Verdict::Untrusted,
+            None => self.settings.remembered.contains(&id) || self.departed.contains(&id),
+        }
+    }
+
+    /// Judges a member that gossip has added or changed, and returns it as the rest of the agent must see it.
+    pub(crate) fn admit(
+        &mut self,
+        mut member: Member,
+        credentials: Credentials<'_>,
+        now: Instant,
+    ) -> Member {
+        let verdict = self.judge(&member, credentials, now);
+        if verdict != Verdict::Untrusted {
+            self.record_voucher(&member);
+        }
+
+        let (mut metadata, standing) = match (verdict, has_claims(&member)) {
+            (Verdict::Trusted, _) | (Verdict::Remembered, false) => return member,
+            (Verdict::Remembered, true) => (Metadata::clone(&member), Standing::Remembered),
+            (Verdict::Untrusted, false) => (silence(&member, credentials), Standing::Reader),
+            (Verdict::Untrusted, true) => (silence(&member, credentials), Standing::Ignored),
+        };
+        ReservedTag::Trust.write(&mut metadata.tags, Some(standing.word()));
+        member.metadata = Arc::new(metadata);
+        member
+    }
+
+    pub(crate) fn remove(&mut self, id: NodeId) {
+        if self.entries.contains_key(&id) && self.trusts(id) {
+            self.departed.truncate(MAX_DEPARTED - 1);
+            self.departed.push_front(id);
+        }
+        self.entries.remove(&id);
+        self.vouchers.remove(&id);
+    }
+
+    /// Notes a change of the providers' lists or of the voters.
+    pub(crate) fn request_review(&mut self) {
+        self.needs_review = true;
+    }
+
+    /// Returns the `members` whose verdict has changed since a review was requested. Pass each to [`Self::admit`] again.
+    pub(crate) fn review<'a>(
+        &mut self,
+        members: impl Iterator<Item = &'a Member>,
+        credentials: Credentials<'_>,
+        now: Instant,
+    ) -> Vec<NodeId> {
+        let mut changed = Vec::new();
+        if !std::mem::take(&mut self.needs_review) {
+            return changed;
+        }
+
+        for member in members {
+            if let Some(before) = self.entries.get(&member.id).map(|entry| entry.verdict)
+                && self.judge(member, credentials, now) != before
+            {
+                changed.push(member.id);
+            }
+        }
+        changed
+    }
+
+    /// Returns the value of [`ReservedTag::Vouched`], by which the agents that rarely poll learn of newcomers.
+    pub(crate) fn vouched(&self) -> Option<String> {
+        let ids = Vec::from_iter(self.vouched.iter().map(|id| short_id(*id)));
+        (!ids.is_empty()).then(|| ids.join(","))
+    }
+
+    fn judge(&mut self, member: &Member, credentials: Credentials<'_>, now: Instant) -> Verdict {
+        let id = member.id;
+        let was_trusted = self.trusts(id);
+        let arrived_at = self.entries.get(&id).map_or(now, |entry| entry.arrived_at);
+        let is_listed = credentials.lists(member, arrived_at);
+
+        let verdict = if is_listed || self.trusts_address(member.addr.ip(), credentials) {
+            Verdict::Trusted
+        } else if !was_trusted && !self.is_vouched_for(id) && !credentials.names_voter(id) {
+            Verdict::Untrusted
+        } else if credentials.omits(member, arrived_at) {
+            Verdict::Remembered
+        } else {
+            Verdict::Trusted
+        };
+
+        if is_listed && !was_trusted {
+            self.vouched.truncate(MAX_VOUCHED - 1);
+            self.vouched.push_front(id);
+        }
+        let entry = Entry {
+            arrived_at,
+            verdict,
+        };
+        self.entries.insert(id, entry);
+        verdict
+    }
+
+    fn trusts_address(&self, ip: IpAddr, credentials: Credentials<'_>) -> bool {
+        let ip = ip.to_canonical();
+        let is_in = |networks: &[IpNet]| networks.iter().any(|network| network.contains(&ip));
+
+        let is_nearby = is_private(ip) || is_in(&self.settings.own_networks);
+        is_in(&self.settings.named_networks)
+            || (is_nearby && !credentials.discovery.has_inventory())
+    }
+
+    fn is_vouched_for(&self, id: NodeId) -> bool {
+        let id = short_id(id);
+        self.vouchers.values().any(|ids| ids.contains(&id))
+    }
+
+    fn record_voucher(&mut self, member: &Member) {
+        let ids = ReservedTag::Vouched.of(&member.tags);
+        if ids == self.vouchers.get(&member.id).map(String::as_str) {
+            return;
+        }
+
+        match ids {
+            Some(ids) => self.vouchers.insert(member.id, ids.to_owned()),
+            None => self.vouchers.remove(&member.id),
+        };
+        self.needs_review = true;
+    }
+}
+
+impl Credentials<'_> {
+    /// Returns true if a provider lists an address of `member`, and does not mean an earlier holder of that address.
+    fn lists(self, member: &Member, arrived_at: Instant) -> bool {
+        self.addrs_of(member).any(|addr| {
+            let Some(listed_at) = self.gossip.listed_at(addr) else {
+                return false;
+            };
+            let has_other_holder = self.peers.at(addr).iter().any(|id| *id != member.id);
+            let is_fresh = arrived_at < listed_at + FRESH_LISTING && !has_other_holder;
+            listed_at >= arrived_at || is_fresh
+        })
+    }
+
+    /// Returns true if the providers' complete lists lack `member`, although it had arrived by then.
+    fn omits(self, member: &Member, arrived_at: Instant) -> bool {
+        let is_seed = |addr| self.discovery.seeds().contains_key(&addr);
+        self.discovery.is_complete_since(arrived_at) && !self.addrs_of(member).any(is_seed)
+    }
+
+    /// Returns the advertised address, and the seeds at which `member` has answered, as behind a NAT.
+    fn addrs_of(self, member: &Member) -> impl Iterator<Item = SocketAddr> {
+        std::iter::once(member.addr).chain(self.gossip.aliases_of(member.id))
+    }
+
+    fn names_voter(self, id: NodeId) -> bool {
+        self.cluster.is_some_and(|cluster| cluster.has_voter(id))
+    }
+}
+
+/// Returns true if `member` does more than read.
+fn has_claims(member: &Member) -> bool {
+    member.role == Role::Server
+        || !member.endpoints.is_empty()
+        || ReservedTag::Events.of(&member.tags).is_some()
+}
+
+/// Returns the metadata of an untrusted `member`, without whatever other agents would act on.
+fn silence(member: &Member, credentials: Credentials<'_>) -> Metadata {
+    let mut tags = member.tags.clone();
+    tags.retain(|key, _| !ReservedTag::is_internal(key));
+    for tag in [ReservedTag::PendingKey, ReservedTag::Seeds] {
+        tag.write(&mut tags, tag.of(&member.tags));
+    }
+
+    // It may be a true member that the provider lists late or no longer. Its vote or its cluster must then still
+    // prevent a second cluster.
+    let claimed = member.bootstrap;
+    let is_server = member.role == Role::Server;
+    let bootstrap = BootstrapSummary {
+        cluster_id: if credentials.may_found {
+            claimed.cluster_id
+        } else {
+            None
+        },
+        replicated_state: claimed.replicated_state,
+        may_vote: is_server && claimed.may_vote,
+        has_voted: is_server && claimed.has_voted,
+        ..BootstrapSummary::default()
+    };
+
+    Metadata {
+        name: member.name.clone(),
+        role: Role::Observer,
+        expect: None,
+        endpoints: Endpoints::new(),
+        tags,
+        bootstrap,
+    }
+}
+
+/// Returns true for an address that the internet does not route.
+fn is_private(ip: IpAddr) -> bool {
+    match ip {
+        IpAddr::V4(ip) => {
+            // Carrier-grade NAT and some VPNs use 100.64.0.0/10.
+            let is_shared = matches!(ip.octets(), [100, 64..128, ..]);
+            ip.is_private() || ip.is_loopback() || ip.is_link_local() || is_shared
+        }
+        IpAddr::V6(ip) => ip.is_unique_local() || ip.is_loopback() || ip.is_unicast_link_local(),
+    }
+}
+
+/// Returns the last 48 bits of `id`, in hexadecimal.
+fn short_id(id: NodeId) -> String {
+    data_encoding::HEXLOWER.encode(&id.as_bytes()[NodeId::LEN - 6..])
+}
