@@ -44,8 +44,6 @@ jobs:
           path: |
             ~/.cargo/registry
             target/dist/build
-            target/dist/deps
-            target/dist/.fingerprint
             target/*-linux-gnu
           key: dist-${{ matrix.arch }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', 'rust-toolchain.toml') }}
       # runc comes with the runner's Docker. Ubuntu's package of it would remove Docker.

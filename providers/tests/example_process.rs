@@ -63,14 +63,11 @@ pub(crate) fn discover(spec: &str, times: u32, env: &[(&str, &str)]) -> Output {
     }
 }
 
-/// Returns the path of the `discover` example, which cargo builds next to the test binary's directory.
+/// Returns the path of the `discover` example, which cargo puts in the profile's directory, above the test binary.
 pub(crate) fn example() -> PathBuf {
     let test = std::env::current_exe().unwrap();
-    let path = test.ancestors().nth(2).unwrap().join("examples/discover");
-    assert!(
-        path.exists(),
-        "{} is missing: run without --test, or cargo build --examples first",
-        path.display()
-    );
-    path
+    test.ancestors()
+        .map(|dir| dir.join("examples/discover"))
+        .find(|path| path.exists())
+        .expect("the example is missing: run without --test, or cargo build --examples first")
 }
