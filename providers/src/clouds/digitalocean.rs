@@ -112,7 +112,7 @@ impl Cloud for DigitalOcean {
         Ok(Arc::new(self.token.clone()))
     }
 
-    /// Lists the private IPv4 addresses of the matching droplets. Those that are not active are only counted, so that
+    /// Lists the private IPv4 addresses of the matching droplets. Those that are not active are no seeds, but are counted, so that
     /// an inventory of all hosts can tell that it is incomplete.
     async fn list(&self, api: &Api) -> Result<Listing, ApiError> {
         let mut parameters = vec![("per_page", "200")];
@@ -128,16 +128,13 @@ impl Cloud for DigitalOcean {
             if self.region.as_ref().is_some_and(|wanted| wanted != region) {
                 continue;
             }
-            if droplet.status != "active" {
-                listing.stopped += 1;
-                continue;
-            }
 
             let mut networks = droplet.networks.v4.iter();
             let private_network = networks.find(|network| network.r#type == "private");
             let address = private_network.map(|network| network.ip_address.as_str());
             let instance = instance(&droplet.id.to_string(), &droplet.status, Some(region));
-            listing.add_running(address, instance, droplet.created_at.as_deref());
+            let created = droplet.created_at.as_deref();
+            listing.add_machine(address, instance, created, droplet.status == "active");
         }
         Ok(listing)
     }

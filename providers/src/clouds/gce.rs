@@ -150,7 +150,7 @@ impl Gce {
     }
 
     /// Adds a machine to `listing`, if it has the network tag and is in a selected zone. If it is not running, it is
-    /// only counted, so that an inventory of all hosts can tell that it is incomplete.
+    /// no seed, but is counted, so that an inventory of all hosts can tell that it is incomplete.
     fn add_if_selected(&self, listing: &mut Listing, project: &str, zone: &str, machine: &Machine) {
         let has_tag = self
             .network_tag
@@ -159,16 +159,13 @@ impl Gce {
         if !has_tag || !self.selects_zone(zone) {
             return;
         }
-        if machine.status != "RUNNING" {
-            listing.stopped += 1;
-            return;
-        }
 
         let first_interface = machine.network_interfaces.first();
         let address = first_interface.and_then(|interface| interface.address.as_deref());
         let id = format!("{project}/{zone}/{}", machine.id);
         let instance = instance(&id, &machine.status, Some(zone));
-        listing.add_running(address, instance, machine.creation_timestamp.as_deref());
+        let created = machine.creation_timestamp.as_deref();
+        listing.add_machine(address, instance, created, machine.status == "RUNNING");
     }
 
     fn selects_zone(&self, zone: &str) -> bool {

@@ -102,7 +102,7 @@ impl Cloud for Hetzner {
         Ok(Arc::new(self.token.clone()))
     }
 
-    /// Lists the matching servers' addresses of the selected type. Those that are not running are only counted, so that
+    /// Lists the matching servers' addresses of the selected type. Those that are not running are no seeds, but are counted, so that
     /// an inventory of all hosts can tell that it is incomplete.
     async fn list(&self, api: &Api) -> Result<Listing, ApiError> {
         let mut parameters = vec![("per_page", "50")];
@@ -119,13 +119,15 @@ impl Cloud for Hetzner {
             if self.location.is_some() && self.location.as_deref() != location {
                 continue;
             }
-            if server.status != "running" {
-                listing.stopped += 1;
-                continue;
-            }
 
             let instance = instance(&server.id.to_string(), &server.status, location);
-            listing.add_running(text_at(self.address_pointer), instance, text_at("/created"));
+            let address = text_at(self.address_pointer);
+            listing.add_machine(
+                address,
+                instance,
+                text_at("/created"),
+                server.status == "running",
+            );
         }
         Ok(listing)
     }

@@ -149,7 +149,7 @@ impl Cloud for Linode {
         Ok(Arc::new(self.token.clone()))
     }
 
-    /// Lists the matching Linodes' addresses of the selected type. Those that are not running are only counted, so that
+    /// Lists the matching Linodes' addresses of the selected type. Those that are not running are no seeds, but are counted, so that
     /// an inventory of all hosts can tell that it is incomplete.
     async fn list(&self, api: &Api) -> Result<Listing, ApiError> {
         let filtered_api = Api {
@@ -159,14 +159,11 @@ impl Cloud for Linode {
         let url = api.url(&["v4", "linode", "instances"], &[("page_size", "500")]);
         let pages = filtered_api.pages::<Machines>(url).await?;
 
-        let machines = pages.into_iter().flat_map(|page| page.data);
-        let (running, stopped): (Vec<_>, Vec<_>) =
-            machines.partition(|machine| machine.status == "running");
+        let machines = Vec::from_iter(pages.into_iter().flat_map(|page| page.data));
         let mut listing = Listing::default();
-        listing.stopped = stopped.len();
 
         // The addresses of each Linode take a request of their own.
-        for batch in running.chunks(CONCURRENT_REQUESTS) {
+        for batch in machines.chunks(CONCURRENT_REQUESTS) {
             let networks = try_join_all(batch.iter().map(|machine| network(api, machine))).await?;
             for (machine, network) in batch.iter().zip(&networks) {
                 // A Linode has no networking information if it was deleted after it was listed.
@@ -177,7 +174,12 @@ impl Cloud for Linode {
                 let id = machine.id.to_string();
                 let instance = instance(&id, &machine.status, Some(&machine.region));
                 let created = machine.created.as_ref().map(|time| format!("{time}Z"));
-                listing.add_running(address, instance, created.as_deref());
+                listing.add_machine(
+                    address,
+                    instance,
+                    created.as_deref(),
+                    machine.status == "running",
+                );
             }
         }
         Ok(listing)

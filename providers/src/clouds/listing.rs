@@ -21,6 +21,8 @@ pub(super) struct Listing {
     without_address: usize,
     /// Number of matching machines that were left out because they are not running.
     pub(super) stopped: usize,
+    /// The id and creation time of those among them whose address is known.
+    stopped_at: BTreeMap<IpAddr, (String, SystemTime)>,
     pub(super) warnings: Vec<String>,
     pub(super) coverage: Coverage,
     /// When each running machine was created, by its id.
@@ -61,17 +63,30 @@ impl Listing {
         }
     }
 
-    /// Adds a machine that the cloud lists as running. `created` is ignored unless it is a time in RFC 3339 format.
-    pub(super) fn add_running(
+    /// Adds a machine, which is a seed only if it `is_running`. `created` is ignored unless it is a time in RFC 3339 format.
+    pub(super) fn add_machine(
         &mut self,
         addr: Option<&str>,
         instance: Instance,
         created: Option<&str>,
+        is_running: bool,
     ) {
-        if let Some(Ok(time)) = created.map(parse_rfc3339) {
-            self.created.insert(instance.id.clone(), time.into());
+        let created = created
+            .and_then(|time| parse_rfc3339(time).ok())
+            .map(SystemTime::from);
+        if is_running {
+            self.created
+                .extend(created.map(|time| (instance.id.clone(), time)));
+            self.add(addr, Some(instance));
+            return;
         }
-        self.add(addr, Some(instance));
+
+        self.stopped += 1;
+        if let Some(Ok(ip)) = addr.map(str::parse)
+            && let Some(created) = created
+        {
+            self.stopped_at.insert(ip, (instance.id, created));
+        }
     }
 
     /// Returns the addresses as seeds on `port`, sorted and without duplicates. If machines share an address, the seed
@@ -99,6 +114,10 @@ impl Listing {
             }
         }
 
+        for (ip, machine) in self.stopped_at {
+            seeds.stopped.insert(SocketAddr::new(ip, port), machine);
+        }
+
         let instances = seeds.instances.iter();
         seeds.launched = instances
             .filter_map(|(addr, instance)| Some((*addr, *self.created.get(&instance.id)?)))
@@ -114,6 +133,22 @@ mod tests {
     use super::*;
 
     #[test]
+    fn stopped_machine_is_reported_but_is_no_seed() {
+        let mut listing = Listing::default();
+        let created = Some("1970-01-01T00:00:00Z");
+        listing.add_machine(Some("10.0.0.1"), instance("1", "off", None), created, false);
+
+        let lookup = listing.into_seeds(7946);
+
+        assert!(lookup.addrs.is_empty());
+        let expected = (
+            "10.0.0.1:7946".parse().unwrap(),
+            ("1".to_owned(), SystemTime::UNIX_EPOCH),
+        );
+        assert_eq!(lookup.stopped, [expected].into());
+    }
+
+    #[test]
     fn creation_time_is_read_in_any_zone_and_ignored_if_invalid() {
         let one_day = SystemTime::UNIX_EPOCH + Duration::from_hours(24);
 
@@ -123,10 +158,11 @@ mod tests {
             ("yesterday", None),
         ] {
             let mut listing = Listing::default();
-            listing.add_running(
+            listing.add_machine(
                 Some("10.0.0.1"),
                 instance("1", "running", None),
                 Some(created),
+                true,
             );
 
             let lookup = listing.into_seeds(7946);
