@@ -7,7 +7,7 @@ from aws_double import HOOK, etcd_group
 from cluster import documented
 from hosts import TIMEOUT, consistently, eventually
 
-CAUGHT_UP = documented("docs/how-to/autoscaling.md", "launch lifecycle hook")
+CAUGHT_UP = documented("docs/how-to/autoscaling.md", "The launch hook passes once")
 # Seconds for a handover after a spot notice. EC2 terminates the instance after 120.
 SPOT_HANDOVER = 100
 

@@ -86,6 +86,7 @@ def check_recipe(group, command, ask, shown):
     later = group.launch()
     start([later], command, "agent")
     later.wait_for_decision("join")
+    later.check("mkdir /var/lib/my-server")
     assert later.run(ask, timeout=2).returncode == TIMED_OUT
     group.terminate(later)
 
