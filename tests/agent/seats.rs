@@ -96,21 +96,22 @@ fn server_that_has_lost_its_disk_joins_as_a_new_member() {
 }
 
 #[test]
-fn another_empty_directory_does_not_cost_the_data_its_seat() {
+fn another_directory_does_not_cost_the_data_its_seat() {
     let founders = start_founders();
     let [dir, ..] = &create_cluster(founders.each_ref(), "");
-    let wrong = TestDir::new();
+    let [empty, unrelated] = [TestDir::new(), TestDir::new()];
+    unrelated.file("notes", "");
 
-    for command in [
-        peers_command(&wrong),
-        format!(
+    for wrong in [empty, unrelated] {
+        let exec = format!(
             "exec --attest {} -- echo {{{{ordinal}}}}",
             wrong.0.display()
-        ),
-    ] {
-        let refused = run_cli_on(&founders[0], &command);
-        assert_eq!((refused.code, refused.stdout.as_str()), (1, ""));
-        assert!(refused.stderr.contains("data was in"), "{refused:?}");
+        );
+        for command in [peers_command(&wrong), exec] {
+            let refused = run_cli_on(&founders[0], &command);
+            assert_eq!((refused.code, refused.stdout.as_str()), (1, ""));
+            assert!(refused.stderr.contains("data was in"), "{refused:?}");
+        }
     }
 
     assert_eq!(take_seat(&founders[0], dir)["ordinal"], 1);

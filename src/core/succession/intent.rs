@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use super::{
-    copies::Going, departures::evidence_from, notes::Notes, policy::Policy, schedule::Proposal,
-    seats::Creation,
+    content::Content, copies::Going, departures::evidence_from, notes::Notes, policy::Policy,
+    schedule::Proposal, seats::Creation,
 };
 use crate::{
     bootstrap::DataLoss,
@@ -109,9 +109,14 @@ impl Intent {
             return None;
         }
         if policy.stranded_copy() == Some(me) {
-            let holders = policy.seats.occupied().map(|seat| seat.holder);
-            let weakest = holders.max_by_key(|holder| !policy.is_live(holder));
-            return policy.next_step(me, weakest);
+            // A holder that has not spoken may have data too, so one that has said that it is empty gives way first.
+            let weakest = policy.seats.occupied().max_by_key(|seat| {
+                (
+                    !policy.is_live(&seat.holder),
+                    seat.content == Content::Empty,
+                )
+            });
+            return policy.next_step(me, weakest.map(|seat| seat.holder));
         }
         if policy.keeps_vacancies_for_data() || self.may_become_heir(me, policy) {
             return None;

@@ -45,6 +45,12 @@ impl SeatWatch {
             Err(_) => return false,
         };
 
+        // The data would be refused on this seat, so a server that stopped for it could not start again.
+        if seat::identity(&answer) != seat::identity(&self.answer) {
+            Box::pin(self.present_data(server, client)).await;
+            return false;
+        }
+
         let [then, now] = [self.answer.clone(), answer].map(without_passing_state);
         then != now && is_new_command(&self.render(server, &then), &self.render(server, &now))
     }

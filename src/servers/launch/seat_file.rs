@@ -7,6 +7,7 @@ use chronik_os::atomic_file;
 use serde::{Deserialize, Serialize};
 
 use super::{data_dir::SEAT_FILE, error::ExecError};
+use crate::mounts;
 
 const VERSION: u32 = 1;
 /// World-readable, because the identity is no secret.
@@ -80,9 +81,18 @@ fn parse(bytes: &[u8]) -> io::Result<DataIdentity> {
     Ok(stored.identity)
 }
 
-/// Returns the path under which the agent knows `dir`, however the user has spelt it.
+/// Returns the name under which the agent knows `dir`, however the user has spelt it. The name includes the mount
+/// point, so that the directory beneath an unmounted volume is not taken for a new disk.
 pub fn name_of_dir(dir: &Path) -> Option<String> {
-    Some(dir.canonicalize().ok()?.display().to_string())
+    let path = dir.canonicalize().ok()?;
+    Some(match mounts::locate(dir) {
+        Some(location) => format!(
+            "{} (on the volume at {})",
+            path.display(),
+            location.mount_point.display()
+        ),
+        None => path.display().to_string(),
+    })
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Keeps a launcher that was given the wrong directory from declaring the data of a full seat lost.
+//! Keeps a launcher that was given the wrong directory from starting a full seat's server without its data.
 
 use tokio::task::spawn_blocking;
 
@@ -8,8 +8,8 @@ use crate::{
     storage::data_dir_record,
 };
 
-/// Refuses the report that `dir` is empty, if this host's seat is full and its data was found in another directory.
-pub(super) async fn check_empty(api: &Api, dir: &str) -> Result<(), Problem> {
+/// Refuses a `dir` without a member's data, if this host's seat is full and its data was found in another directory.
+pub(super) async fn check_unidentified(api: &Api, dir: &str) -> Result<(), Problem> {
     let snapshot = api.handle.snapshot();
     let own = snapshot.roster.list.copies.holder(snapshot.about.id);
     // An agent that has just started may not have its seats yet.
@@ -22,8 +22,8 @@ pub(super) async fn check_empty(api: &Api, dir: &str) -> Result<(), Problem> {
     let loading = spawn_blocking(move || data_dir_record::load(&state_dir));
     match loading.await.map_err(|_| Stopped)? {
         Some(known) if known != dir => Err(Problem::conflict(&format!(
-            "{dir} is empty, but this host's data was in {known}: give that directory; to start \
-             empty in the new one, first delete {}",
+            "{dir} has no member's data, but this host's data was in {known}: give that directory, or \
+             mount its volume; to use the new one, first delete {}",
             record.display()
         ))),
         Some(_) | None => Ok(()),

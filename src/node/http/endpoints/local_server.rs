@@ -225,9 +225,9 @@ pub(super) async fn record_report(
     let may_use_seat = api.shared.driver.is_none() && (is_unnamed || origin.is_launcher);
     if may_use_seat {
         if let Some(dir) = &origin.data_dir
-            && !report.has_state
+            && (!report.has_state || origin.identity.is_none())
         {
-            data_dir::check_empty(api, dir).await?;
+            data_dir::check_unidentified(api, dir).await?;
         }
         let seat_report = SeatReport {
             report: report.clone(),

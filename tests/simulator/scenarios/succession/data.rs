@@ -68,6 +68,24 @@ fn data_on_a_host_without_a_seat_takes_one_and_refuses_a_creator() {
 }
 
 #[test]
+fn data_without_a_seat_displaces_an_empty_holder_before_a_silent_one() {
+    for empty in FOUNDERS {
+        let mut group = default_group(0);
+        let waiting = group.launch(1)[0];
+        let answer = look(&mut group, empty).unwrap();
+        assert!(ask(&mut group, empty).is_err());
+        group.run_for(2 * SECOND);
+
+        report_data_of(&mut group, waiting, &answer);
+        group.assert_reaches_full_quorum();
+
+        for host in FOUNDERS {
+            assert_eq!(look(&mut group, host).is_ok(), host != empty, "{empty}");
+        }
+    }
+}
+
+#[test]
 fn replace_voters_moves_a_full_seat_only_on_evidence() {
     let mut group = with_data(Group::with_three_voters(0, Encryption::Off));
     let spare = group.launch(1)[0];
