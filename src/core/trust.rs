@@ -20,7 +20,10 @@ use crate::{
     bootstrap::{Cluster, PeerTable},
     discovery::Discovery,
     gossip::Gossip,
-    membership::{BootstrapSummary, Member, Metadata, ReservedTag, standing::Standing},
+    membership::{
+        BootstrapSummary, Member, Metadata, ReservedTag,
+        standing::{self, Standing},
+    },
     node::{Endpoints, NodeId, Role},
 };
 
@@ -28,6 +31,8 @@ use crate::{
 const FRESH_LISTING: Duration = Duration::from_secs(10);
 /// Number of newcomers that an agent vouches for. An agent that has missed one polls for itself.
 const MAX_VOUCHED: usize = 20;
+/// Number of ignored members that an agent names.
+const MAX_REFUSED: usize = 8;
 /// Number of departed members that stay trusted.
 const MAX_DEPARTED: usize = 1_024;
 
@@ -57,7 +62,15 @@ pub(crate) struct Credentials<'a> {
 enum Verdict {
     Trusted,
     Remembered,
-    Untrusted,
+    /// It is not trusted, but no provider has been asked since it arrived.
+    Unverified,
+    Refused,
+}
+
+impl Verdict {
+    fn is_trusted(self) -> bool {
+        matches!(self, Self::Trusted | Self::Remembered)
+    }
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -76,6 +89,8 @@ pub(crate) struct Trust {
     vouchers: BTreeMap<NodeId, String>,
     /// The latest members that this agent has found in its providers' lists.
     vouched: VecDeque<NodeId>,
+    /// The live members that are refused, and that do more than read.
+    refused: BTreeSet<NodeId>,
     /// True if a verdict may have changed without a change of its member.
     needs_review: bool,
 }
@@ -88,13 +103,14 @@ impl Trust {
             departed: VecDeque::new(),
             vouchers: BTreeMap::new(),
             vouched: VecDeque::new(),
+            refused: BTreeSet::new(),
             needs_review: false,
         }
     }
 
     pub(crate) fn trusts(&self, id: NodeId) -> bool {
         match self.entries.get(&id) {
-            Some(entry) => entry.verdict != Verdict::Untrusted,
+            Some(entry) => entry.verdict.is_trusted(),
             None => self.settings.remembered.contains(&id) || self.departed.contains(&id),
         }
     }
@@ -107,15 +123,24 @@ impl Trust {
         now: Instant,
     ) -> Member {
         let verdict = self.judge(&member, credentials, now);
-        if verdict != Verdict::Untrusted {
+        if verdict.is_trusted() {
             self.record_voucher(&member);
+        }
+        if verdict == Verdict::Refused && has_claims(&member) && member.status.is_active() {
+            self.refused.insert(member.id);
+        } else {
+            self.refused.remove(&member.id);
         }
 
         let (mut metadata, standing) = match (verdict, has_claims(&member)) {
             (Verdict::Trusted, _) | (Verdict::Remembered, false) => return member,
             (Verdict::Remembered, true) => (Metadata::clone(&member), Standing::Remembered),
-            (Verdict::Untrusted, false) => (silence(&member, credentials), Standing::Reader),
-            (Verdict::Untrusted, true) => (silence(&member, credentials), Standing::Ignored),
+            (Verdict::Unverified | Verdict::Refused, false) => {
+                (silence(&member, credentials), Standing::Reader)
+            }
+            (Verdict::Unverified | Verdict::Refused, true) => {
+                (silence(&member, credentials), Standing::Ignored)
+            }
         };
         ReservedTag::Trust.write(&mut metadata.tags, Some(standing.word()));
         member.metadata = Arc::new(metadata);
@@ -129,6 +154,7 @@ impl Trust {
         }
         self.entries.remove(&id);
         self.vouchers.remove(&id);
+        self.refused.remove(&id);
     }
 
     /// Notes a change of the providers' lists or of the voters.
@@ -160,8 +186,12 @@ impl Trust {
 
     /// Returns the value of [`ReservedTag::Vouched`], by which the agents that rarely poll learn of newcomers.
     pub(crate) fn vouched(&self) -> Option<String> {
-        let ids = Vec::from_iter(self.vouched.iter().map(|id| short_id(*id)));
-        (!ids.is_empty()).then(|| ids.join(","))
+        standing::id_list(self.vouched.iter().copied())
+    }
+
+    /// Returns the value of [`ReservedTag::Refused`], from which an ignored member learns why nothing happens.
+    pub(crate) fn refused(&self) -> Option<String> {
+        standing::id_list(self.refused.iter().copied().take(MAX_REFUSED))
     }
 
     fn judge(&mut self, member: &Member, credentials: Credentials<'_>, now: Instant) -> Verdict {
@@ -172,12 +202,14 @@ impl Trust {
 
         let verdict = if is_listed || self.trusts_address(member.addr.ip(), credentials) {
             Verdict::Trusted
-        } else if !was_trusted && !self.is_vouched_for(id) && !credentials.names_voter(id) {
-            Verdict::Untrusted
-        } else if credentials.omits(member, arrived_at) {
-            Verdict::Remembered
         } else {
-            Verdict::Trusted
+            let is_known = was_trusted || self.is_vouched_for(id) || credentials.names_voter(id);
+            match (is_known, credentials.omits(member, arrived_at)) {
+                (true, false) => Verdict::Trusted,
+                (true, true) => Verdict::Remembered,
+                (false, false) => Verdict::Unverified,
+                (false, true) => Verdict::Refused,
+            }
         };
 
         if is_listed && !was_trusted {
@@ -202,8 +234,7 @@ impl Trust {
     }
 
     fn is_vouched_for(&self, id: NodeId) -> bool {
-        let id = short_id(id);
-        self.vouchers.values().any(|ids| ids.contains(&id))
+        self.vouchers.values().any(|ids| standing::names(ids, id))
     }
 
     fn record_voucher(&mut self, member: &Member) {
@@ -300,9 +331,4 @@ fn is_private(ip: IpAddr) -> bool {
         }
         IpAddr::V6(ip) => ip.is_unique_local() || ip.is_loopback() || ip.is_unicast_link_local(),
     }
-}
-
-/// Returns the last 48 bits of `id`, in hexadecimal.
-fn short_id(id: NodeId) -> String {
-    data_encoding::HEXLOWER.encode(&id.as_bytes()[NodeId::LEN - 6..])
 }

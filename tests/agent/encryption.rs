@@ -449,7 +449,7 @@ fn keys_endpoint_explains_how_to_enable_encryption() {
     assert_eq!(status, 409);
     assert_eq!(
         detail,
-        "this agent was started without gossip keys: give every agent --encrypt-key-file first"
+        "gossip is not encrypted: give every agent --encrypt-key-file first"
     );
 }
 

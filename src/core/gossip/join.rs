@@ -331,7 +331,7 @@ impl JoinState {
         };
         Surroundings {
             is_alone: context.swim.is_alone(),
-            has_outlived_cluster: !self.lineage.own.has_live_voter
+            has_outlived_cluster: self.lineage.own.may_be_abandoned
                 && !self.protocol_checks.foreign().is_empty()
                 && self.seeds.iter().all(is_spent),
             now: context.now,

@@ -11,6 +11,9 @@ use crate::{
     trust::{Credentials, Trust, TrustSettings},
 };
 
+/// Number of servers that tell an ignored member about its refusal.
+const REFUSING_AGENTS: usize = 3;
+
 /// Borrows the [`Credentials`] from a machine, and leaves its `trust` free to change.
 macro_rules! credentials {
     ($machine:expr) => {
@@ -73,27 +76,52 @@ impl Machine {
         }
     }
 
-    /// Tells the agents for which this one polls about the members that it has found listed.
-    pub(super) fn vouch_for_newcomers(&mut self, now: Instant) {
+    /// Tells the agents for which this one polls about the listed newcomers, and the unlisted ones about their refusal.
+    pub(super) fn announce_trust(&mut self, now: Instant) {
         let Some(trust) = &self.trust else {
             return;
         };
-        let polls_for_others =
-            poll_schedule::polls_for_others(self.gossip.me().id, &self.membership);
-        let vouched = polls_for_others.then(|| trust.vouched()).flatten();
+        let me = self.gossip.me().id;
+        let vouched = if poll_schedule::polls_for_others(me, &self.membership) {
+            trust.vouched()
+        } else {
+            None
+        };
+        // A few announcements are enough. The members are sorted by id.
+        let is_among_first = || {
+            let mut first_servers = self.membership.active_servers().take(REFUSING_AGENTS);
+            first_servers.any(|server| server.id == me)
+        };
+        let refused = trust.refused();
+        let refused = if refused.is_some() && is_among_first() {
+            refused
+        } else {
+            None
+        };
 
-        if vouched.as_deref() != ReservedTag::Vouched.of(&self.gossip.own_metadata().tags) {
-            self.set_tag(ReservedTag::Vouched, vouched.as_deref(), now);
+        let tags = [
+            (ReservedTag::Vouched, vouched.as_deref()),
+            (ReservedTag::Refused, refused.as_deref()),
+        ];
+        let published = &self.gossip.own_metadata().tags;
+        if tags.iter().any(|(tag, value)| tag.of(published) != *value) {
+            self.set_tags(tags, now);
         }
     }
 
     pub(super) fn pass_affiliation_to_gossip(&mut self) {
         let cluster = self.bootstrap_status.cluster.as_ref();
         let is_voter = cluster.is_some_and(|cluster| cluster.has_voter(self.gossip.me().id));
+        // `succession::abandoned` drops a cluster only if it has had no server, and the group renews its voters.
+        let renews_itself = |member: &Member| ReservedTag::Scope.of(&member.tags).is_some();
+        let may_be_abandoned = self.quorum.voters_alive == 0
+            && !self.bootstrap.has_had_server()
+            && self.membership.members.values().any(renews_itself);
+
         self.gossip.set_affiliation(Affiliation {
             lineage: self.bootstrap.known_clusters().collect(),
             is_voter,
-            has_live_voter: self.quorum.voters_alive > 0,
+            may_be_abandoned,
         });
     }
 }

@@ -606,7 +606,7 @@ impl Machine {
             has_changed = true;
         }
         if has_changed {
-            self.vouch_for_newcomers(now);
+            self.announce_trust(now);
         }
 
         let previous_index = self.membership.index;

@@ -61,6 +61,8 @@ reserved_tags! {
     Position = "chronik.position",
     /// The host's report for a recovery from the store, as JSON.
     Recovery = "chronik.recovery",
+    /// Some of the members that the agent ignores, because its providers do not list them.
+    Refused = "chronik.refused",
     /// A digest of where an agent with `--replace-voters` looks for hosts, if it finds its own and can list them all.
     Scope = "chronik.scope",
     /// The seats of the list in [`Self::Succession`].

@@ -1,6 +1,7 @@
 //! Says how far this agent trusts a member. [`crate::trust`] decides that.
 
 use super::{Member, ReservedTag};
+use crate::node::NodeId;
 
 /// Why a member is not simply trusted. The member list shows it in [`ReservedTag::Trust`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,4 +38,26 @@ pub fn is_trusted(member: &Member) -> bool {
         Standing::of(member),
         Some(Standing::Reader | Standing::Ignored)
     )
+}
+/// Returns true if `member` announces that it ignores the node `id`.
+pub fn refuses(member: &Member, id: NodeId) -> bool {
+    ReservedTag::Refused
+        .of(&member.tags)
+        .is_some_and(|ids| names(ids, id))
+}
+
+/// Returns the value of a tag that names the nodes `ids`, unless there are none.
+pub(crate) fn id_list(ids: impl Iterator<Item = NodeId>) -> Option<String> {
+    let ids = Vec::from_iter(ids.map(short_id));
+    (!ids.is_empty()).then(|| ids.join(","))
+}
+
+/// Returns true if an [`id_list`] has `id`.
+pub(crate) fn names(list: &str, id: NodeId) -> bool {
+    list.contains(&short_id(id))
+}
+
+/// Returns the last 48 bits of `id`, in hexadecimal.
+fn short_id(id: NodeId) -> String {
+    data_encoding::HEXLOWER.encode(&id.as_bytes()[NodeId::LEN - 6..])
 }

@@ -10,7 +10,7 @@ use std::{
 use super::{host::Host, inputs::ViewInputs, usable::Completeness};
 use crate::{
     discovery::ProviderSeeds,
-    membership::{Member, MemberStatus},
+    membership::{Member, MemberStatus, standing::Standing},
     node::NodeId,
 };
 
@@ -67,6 +67,7 @@ impl CompletenessRule {
         self.live_members = live_members;
 
         if is_searching(inputs, now - self.started_at)
+            || (before == Completeness::Joining && awaits_first_listing(inputs))
             || hears_nobody(inputs, now)
             || has_lost_the_others(inputs, hosts, now)
         {
@@ -133,6 +134,12 @@ fn is_searching(inputs: &ViewInputs<'_>, uptime: Duration) -> bool {
         !seeds.has_answered() || (lists_others && !is_outdated)
     };
     !inputs.has_joined && inputs.providers.iter().any(may_list_others)
+}
+
+/// Returns true if this agent ignores a member that a provider may list once it answers.
+fn awaits_first_listing(inputs: &ViewInputs<'_>) -> bool {
+    let is_ignored = |member| Standing::of(member) == Some(Standing::Ignored);
+    inputs.providers.iter().any(|seeds| !seeds.has_answered()) && inputs.others().any(is_ignored)
 }
 
 /// Returns true if the members that gossip still lists as live have all fallen silent.

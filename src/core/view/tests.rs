@@ -268,6 +268,22 @@ fn restarted_agent_gives_up_on_members_that_do_not_return() {
 }
 
 #[test]
+fn agent_keeps_joining_while_it_ignores_a_member_and_its_provider_has_not_answered() {
+    let mut agent = TestAgent::restarted_remembering([]);
+    let unheard = ProviderSeeds::new("aws", String::new(), ProviderTraits::default());
+    agent.providers = vec![unheard.into()];
+    ReservedTag::Trust.write(&mut agent.metadata(2).tags, Some("ignored"));
+
+    agent.advance_seconds(120);
+    assert_eq!(agent.view_completeness(), Joining);
+
+    agent.set_discovered_seeds("aws", vec![addr(THIS_AGENT)]);
+    agent.advance_seconds(1);
+    assert_eq!(agent.view_completeness(), Complete);
+    assert_eq!(agent.view_members(), [THIS_AGENT]);
+}
+
+#[test]
 fn index_of_the_members_rises_when_the_view_becomes_complete() {
     let mut agent = TestAgent::restarted_remembering([2, 3]);
     agent.service_probe_result = Connected;

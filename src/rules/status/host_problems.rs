@@ -5,7 +5,10 @@
 
 use chronik_core::{
     key_rollout,
-    membership::{MemberStatus, ReservedTag, datacenter, standing::Standing},
+    membership::{
+        MemberStatus, ReservedTag, datacenter,
+        standing::{self, Standing},
+    },
     problem_code::Code,
 };
 
@@ -17,6 +20,9 @@ use super::{
     situation::{Phase, Situation},
     voters::ServerSummary,
 };
+
+const UNLISTED_FIX: &str = "if such a host belongs to this deployment, have a provider list it, or start the other agents \
+               with --trust-network CIDR; otherwise stop its agent, and correct its seeds";
 
 /// Returns the problems of this agent's own contact with the others, and of the members that it cannot reach.
 pub(super) fn contact_problems(situation: &Situation<'_>, listed: &[Problem]) -> Vec<Problem> {
@@ -59,6 +65,7 @@ pub(super) fn notes(situation: &Situation<'_>, listed: &[Problem]) -> Vec<Proble
     notes.extend(unresponsive_members(situation, listed));
     notes.extend(closed_ports(situation));
     notes.extend(pending_key(situation));
+    notes.extend(own_refusal(situation));
     notes.extend(unlisted_members(situation, Standing::Ignored));
     notes.extend(unlisted_members(situation, Standing::Remembered));
     // During an outage or a recovery, such a server may have to stay stopped.
@@ -189,6 +196,23 @@ fn pending_key(situation: &Situation<'_>) -> Option<Problem> {
     Some(problem)
 }
 
+/// Tells the operator of an unlisted host that the others ignore it.
+fn own_refusal(situation: &Situation<'_>) -> Option<Problem> {
+    let facts = situation.facts;
+    let mut members = facts.membership.active();
+    let other = &members
+        .find(|member| standing::refuses(member, facts.me))?
+        .name;
+
+    let message = format!(
+        "no provider of {other} lists this host, so it gets no seat, and its services and events are ignored"
+    );
+    Some(
+        Problem::note(Code::MemberUnlisted, Some(&situation.own_name), message)
+            .with_fix(UNLISTED_FIX),
+    )
+}
+
 /// Names the live members of this `standing`, which no provider lists.
 fn unlisted_members(situation: &Situation<'_>, standing: Standing) -> Option<Problem> {
     let names = names_of(situation, |host| {
@@ -207,9 +231,7 @@ fn unlisted_members(situation: &Situation<'_>, standing: Standing) -> Option<Pro
             "no provider lists {hosts}, so the seats, services and events leave out {hosts}"
         ),
     };
-    let fix = "if such a host belongs to this deployment, have a provider list it, or start the other agents \
-               with --trust-network CIDR; otherwise stop its agent, and correct its seeds";
-    Some(Problem::note(Code::MemberUnlisted, only_host(&names), message).with_fix(fix))
+    Some(Problem::note(Code::MemberUnlisted, only_host(&names), message).with_fix(UNLISTED_FIX))
 }
 
 /// Names the agents that are suspected, or that keep being suspected.

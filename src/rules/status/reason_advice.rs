@@ -2,7 +2,7 @@
 
 use chronik_core::{
     bootstrap::{Attestation, DisplayList, Reason, Status},
-    membership::{Membership, held_back::HeldBack},
+    membership::{Membership, held_back::HeldBack, standing::Standing},
     node::{NodeId, Role},
     quorum::Quorum,
 };
@@ -248,7 +248,9 @@ impl<'a> ReasonContext<'a> {
         let mut with_other_settings = Vec::new();
         let mut with_data = Vec::new();
         for peer in self.membership.members.values() {
-            if peer.id == self.me || !peer.status.is_active() {
+            // An ignored member only looks like an observer, and has a problem of its own.
+            let is_ignored = Standing::of(peer) == Some(Standing::Ignored);
+            if peer.id == self.me || !peer.status.is_active() || is_ignored {
                 continue;
             }
             if peer.role == Role::Observer {

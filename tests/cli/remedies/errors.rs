@@ -81,7 +81,7 @@ fn coverage_table() -> Vec<(&'static str, MessageCoverage)> {
             Informational,
         ),
         (
-            "if an instance has no data, as in a warm pool, run",
+            "if they have no data, as in a warm pool, run",
             Test("wait_for_older_instances_ends_with_each_of_its_fixes"),
         ),
         (

@@ -256,9 +256,7 @@ fn too_many_servers_ends_once_the_dead_are_vouched_for() {
             message.contains("`chronik-agent bootstrap vouch --gone ADDR|ID`"),
             "{message}"
         );
-        for gone in dead {
-            assert_command_succeeds(agent, &format!("bootstrap vouch --gone {gone}"));
-        }
+        assert_command_succeeds(agent, &format!("bootstrap vouch --gone {}", dead.join(",")));
     }
 
     for agent in &agents {

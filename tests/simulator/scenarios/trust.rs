@@ -3,7 +3,10 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use chronik_core::{
-    membership::standing::Standing,
+    membership::{
+        ReservedTag,
+        standing::{self, Standing},
+    },
     node::{Endpoints, Role, Tags},
     succession::Participation,
 };
@@ -23,10 +26,13 @@ fn vacant_seat_goes_to_a_host_only_once_it_is_listed() {
         let newcomer = start_unlisted(&mut world, Role::Server);
         world.run_for(3 * MINUTE);
         assert_eq!(has_seat(&world, newcomer), mutant.is_some());
+        assert_eq!(knows_of_its_refusal(&world, newcomer), mutant.is_none());
 
         list(&mut world, &FOUNDERS, &[0, 1, newcomer]);
         let took = world.run_until(MINUTE, |world| has_seat(world, newcomer));
         assert!(took.is_some(), "{}", world.describe());
+        world.run_for(MINUTE);
+        assert!(!knows_of_its_refusal(&world, newcomer));
     }
 }
 
@@ -182,24 +188,28 @@ fn voters_that_list_each_other_report_a_split_brain() {
     assert!(took.is_some(), "{}", world.describe());
 }
 
+/// Any other group would report a split brain.
 #[test]
-fn observer_that_outlives_its_cluster_joins_the_one_at_its_seeds() {
-    let mut world = listed_cluster(3, None);
-    let observer = start_unlisted(&mut world, Role::Observer);
-    world.run_for(MINUTE);
-    for host in FOUNDERS {
-        world.crash(host);
+fn observer_that_outlives_its_cluster_follows_only_a_group_that_renews_itself() {
+    for scope in [Some("group"), None] {
+        let mut world = listed_cluster(3, None);
+        let observer = start_unlisted(&mut world, Role::Observer);
+        world.drive_machine(0, |machine, now| {
+            machine.set_tag(ReservedTag::Scope, scope, now)
+        });
+        world.run_for(MINUTE);
+        for host in FOUNDERS {
+            world.crash(host);
+        }
+        let new = world.add_servers(3, 3);
+        world.bootstrap(&new, MINUTE);
+
+        let seeds = new.iter().copied().map(Simulation::addr_of);
+        world.set_seeds(observer, seeds.collect());
+        world.run_for(MINUTE);
+
+        assert_eq!(knows(&world, new[0], observer), scope.is_some());
     }
-    let new = world.add_servers(3, 3);
-    world.bootstrap(&new, MINUTE);
-
-    world.set_seeds(
-        observer,
-        new.iter().copied().map(Simulation::addr_of).collect(),
-    );
-
-    let took = world.run_until(MINUTE, |world| knows(world, observer, new[0]));
-    assert!(took.is_some(), "{}", world.describe());
 }
 
 /// Starts `count` servers that the provider lists. The first three are the founders.
@@ -248,6 +258,11 @@ fn standing(world: &Simulation, reader: HostIndex, host: HostIndex) -> Option<St
 fn knows(world: &Simulation, reader: HostIndex, host: HostIndex) -> bool {
     let members = &world.machine(reader).membership().members;
     members.contains_key(&world.id(host))
+}
+
+fn knows_of_its_refusal(world: &Simulation, host: HostIndex) -> bool {
+    let mut members = world.machine(host).membership().active();
+    members.any(|member| standing::refuses(member, world.id(host)))
 }
 
 fn has_cluster(world: &Simulation, host: HostIndex) -> bool {

@@ -21,6 +21,9 @@ use crate::{
     node::{NodeId, Role},
 };
 
+/// Number of addresses in a suggested command. It covers only instances that the message names.
+const MAX_VOUCHED_AT_ONCE: usize = 8;
+
 /// The result of checking the preconditions for a ballot.
 #[derive(Debug)]
 pub(crate) struct BallotPreconditions {
@@ -357,19 +360,28 @@ fn check_seeds(inputs: &DecisionInputs, now: Instant, reasons: &mut Vec<Reason>)
         // Until then, the first connection to the instance may still be under way.
         let is_overdue = listing.since + inputs.config().timing.patience <= now;
         match inputs.protocols().unreachable.get(addr) {
-            Some(instance) if is_overdue => older.push(format!("{instance} at {addr}")),
+            Some(instance) if is_overdue => older.push((addr, instance)),
             _ => awaited.push(describe_unanswered_seed(inputs, *addr, now)),
         }
     }
 
     if !older.is_empty() {
-        let remedy = "start those that are stopped, and open the gossip port between these hosts, for \
-                      TCP and UDP; if they belong to another deployment, as in another VPC, give this \
-                      one another tag; if an instance has no data, as in a warm pool, run \
-                      `chronik-agent bootstrap vouch --gone ADDR` (on every waiting agent if there is \
-                      no gossip key)";
-        let names = DisplayList(older).to_string();
-        reasons.push(WaitCause::INSTANCE_UNREACHABLE.reason(&names, remedy));
+        let addrs = older
+            .iter()
+            .take(MAX_VOUCHED_AT_ONCE)
+            .map(|(addr, _)| addr.to_string());
+        let addrs = Vec::from_iter(addrs).join(",");
+        let remedy = format!(
+            "start those that are stopped, and open the gossip port between these hosts, for TCP and \
+             UDP; if they belong to another deployment, as in another VPC, give this one another tag; \
+             if they have no data, as in a warm pool, run `chronik-agent bootstrap vouch --gone \
+             {addrs}` (on every waiting agent if there is no gossip key)"
+        );
+        let names = older
+            .iter()
+            .map(|(addr, instance)| format!("{instance} at {addr}"));
+        let names = DisplayList(names.collect()).to_string();
+        reasons.push(WaitCause::INSTANCE_UNREACHABLE.reason(&names, &remedy));
     }
     if !awaited.is_empty() {
         reasons.push(Reason::UnheardSeeds {

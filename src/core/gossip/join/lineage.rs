@@ -19,7 +19,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(60);
 pub(crate) struct Affiliation {
     pub(crate) lineage: Lineage,
     pub(crate) is_voter: bool,
-    pub(crate) has_live_voter: bool,
+    /// True if the cluster has no live voter, and a cluster that has replaced it would drop it without a conflict.
+    pub(crate) may_be_abandoned: bool,
 }
 
 /// The agent at the other end of an exchange.
@@ -34,7 +35,7 @@ pub(crate) struct Counterpart {
 #[derive(Clone, Copy)]
 pub(crate) struct Surroundings {
     pub(crate) is_alone: bool,
-    /// True if its cluster has no live voter, and no seed is left at which one might return.
+    /// True if its cluster may be abandoned, and no seed is left at which a voter might return.
     pub(crate) has_outlived_cluster: bool,
     pub(crate) now: Instant,
 }

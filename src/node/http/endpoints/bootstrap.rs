@@ -135,7 +135,12 @@ pub(crate) async fn vouch(
         .or_else(|| gossip_addr(&request.gone));
     let gone = match addr {
         Some(addr) => GoneTarget::Addr(addr),
-        None => GoneTarget::Id(parse_field("gone", &request.gone)?),
+        None => GoneTarget::Id(request.gone.parse().map_err(|error| {
+            invalid_field(
+                "gone",
+                &format!("{error}; or give the IP address of a seed"),
+            )
+        })?),
     };
 
     api.handle.vouch(gone, by).await?;

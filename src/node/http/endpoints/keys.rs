@@ -125,7 +125,7 @@ async fn query_keyrings(api: &Api, change: Option<KeyChange>) -> Result<Vec<Memb
     members.ok_or_else(|| {
         Problem::new(
             StatusCode::CONFLICT,
-            "this agent was started without gossip keys: give every agent --encrypt-key-file first",
+            "gossip is not encrypted: give every agent --encrypt-key-file first",
         )
     })
 }

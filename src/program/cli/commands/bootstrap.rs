@@ -112,9 +112,9 @@ struct ResolveArgs {
 struct VouchArgs {
     #[command(flatten)]
     at: ApiFlags,
-    /// Node id or address of the agent that is permanently gone
-    #[arg(long, value_name = "ADDR|ID")]
-    gone: String,
+    /// Node id or address of the agent that is permanently gone; separate several with commas
+    #[arg(long, value_name = "ADDR|ID", required = true, value_delimiter = ',')]
+    gone: Vec<String>,
     /// Skip the confirmation prompt
     #[arg(long)]
     yes: bool,
@@ -413,15 +413,19 @@ async fn vouch(args: VouchArgs, output: &mut Output<'_>) -> Result<Outcome, CliE
         "Bootstrap will ignore the agent {} unless it responds again. \
          If it is only unreachable and has already agreed to bootstrap a cluster, \
          this can cause a split brain: continue only if the agent is permanently gone.",
-        args.gone
+        args.gone.join(", ")
     )?;
     if !ask_confirmation(args.yes, output)? {
         return Ok(Outcome::Failed);
     }
 
-    let done = format!("{} no longer counts for bootstrap", args.gone);
-    let request = VouchRequest { gone: args.gone };
-    send_directive(&client, "/v1/bootstrap/vouch", &request, &done, output).await
+    let mut outcome = Outcome::Failed;
+    for gone in args.gone {
+        let done = format!("{gone} no longer counts for bootstrap");
+        let request = VouchRequest { gone };
+        outcome = send_directive(&client, "/v1/bootstrap/vouch", &request, &done, output).await?;
+    }
+    Ok(outcome)
 }
 
 /// Posts an operator command that changes the bootstrap state to the agent's API. Then prints the `done` message, the
