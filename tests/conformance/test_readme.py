@@ -66,6 +66,8 @@ def check_answer(text, shown):
 def check_recipe(group, command, ask, shown):
     """Asks without an agent, with too few agents, on the holders of the seats and on a later host."""
     first, *others = founders = group.cluster.hosts
+    for host in founders:
+        host.check("mkdir /var/lib/my-server")
     assert first.run(ask, timeout=2).returncode == TIMED_OUT
     start([first], command, "agent")
     first.wait_for_decision("wait")
