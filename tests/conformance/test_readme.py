@@ -142,7 +142,7 @@ def test_readme_in_order(new_cluster):
 
 
 def test_own_server_page(new_cluster):
-    *recipe, list_peers, run_exec, create = code_blocks("docs/how-to/own-server.md", 5)
+    *recipe, list_peers, run_exec, with_handler, create = code_blocks("docs/how-to/own-server.md", 6)
     expect, *readme_recipe, _ = code_blocks("README.md", 4, start="## Start your own server")
     assert recipe == readme_recipe, "test_readme_in_order runs these blocks"
     ask, _ = recipe
@@ -152,6 +152,7 @@ def test_own_server_page(new_cluster):
         for host in hosts:
             host.check("rm -r /etc/chronik-agent && mkdir /var/lib/my-server")
             host.write("/var/lib/bin/my-server", '#!/bin/sh\ntouch /var/lib/my-server/data\necho "$@"\n', 0o755)
+        hosts[0].check(f"{with_handler.strip()} --check")
         start(hosts, expect, "agent")
 
         with ThreadPoolExecutor() as pool:

@@ -1,9 +1,9 @@
 //! Model check of the rule that an agent never bootstraps while an incompatible peer is among its seeds. It runs the
 //! whole machine, with real packets, through every short sequence of events at one seed.
 //!
-//! Safety: no bootstrap happens while the seed is listed, is not declared gone, and either has an unfinished first dial
-//! or has shown that it is incompatible. Liveness: in every other case the agent bootstraps once the seed timeout has
-//! expired.
+//! Safety: no bootstrap happens while the seed is listed, is not declared gone, and has not shown that it has another
+//! cluster name. Liveness: in every other case the agent bootstraps. While it waits, it names the seed as incompatible
+//! exactly if that has shown it.
 
 use std::{
     collections::BTreeSet,
@@ -20,7 +20,6 @@ use crate::{
     bootstrap::{
         Author, BallotTiming, BootstrapPolicy, BootstrapRecord, Config, DirectiveScope,
         FounderExpectation, GoneTarget, NodeRecord, ServerJoinMethod,
-        incompatible_peers::ProtocolCheckResults,
     },
     gossip::{
         Dial, DialError, Gossip, Record, Settings, Timing, encoding::protocol_version::PROBE,
@@ -73,8 +72,6 @@ enum Step {
 enum Mutant {
     /// Injected bug: a closed connection is not followed by a protocol version probe.
     NoProbe,
-    /// Injected bug: the seed timeout expires although the seed's dial is still open.
-    IgnoresOpenDial,
     /// Injected bug: a peer's incompatibility is forgotten when the peer goes down.
     ForgetsWhenDown,
     /// Injected bug: an unauthenticated response is trusted although a gossip key is configured.
@@ -280,19 +277,6 @@ impl SeedCheckModel {
         let now = self.now;
         let mutant = self.mutant;
         match step {
-            Step::Wait if mutant == Some(Mutant::IgnoresOpenDial) => {
-                self.wait_past_seed_timeout();
-                let bootstrap = &mut self.machine.bootstrap;
-                let protocols = self.machine.gossip.check_protocols(&[], self.now);
-                bootstrap.set_protocols(ProtocolCheckResults {
-                    unchecked: [].into(),
-                    ..protocols
-                });
-                for _ in 0..3 {
-                    self.now += Duration::from_secs(1);
-                    bootstrap.handle_timeout(self.now);
-                }
-            }
             Step::Wait => self.wait_past_seed_timeout(),
             Step::Answer => {
                 return self.end_dials(|model, dial| model.respond(dial).ok_or(DialError::Closed));
@@ -325,20 +309,26 @@ impl SeedCheckModel {
 
     fn holds(mut self, trace: [Step; 3]) -> bool {
         use Step::*;
-        let mut is_dialled = false;
-        let mut is_proven = false;
+        let mut has_answered = false;
         let mut is_released = false;
+        let is_of_other_cluster = self.program == SeedProgram::OlderOfOtherCluster;
         // The suffix lets every check finish, with the peer down as it would be for an upgrade.
         for step in trace.into_iter().chain([Wait, Refuse, Wait]) {
             let has_ended = self.take_step(step);
-            is_dialled |= has_ended;
-            is_proven |= has_ended && step == Answer && self.is_incompatible();
+            has_answered |= has_ended && step == Answer;
             is_released |= matches!(step, Delist | Vouch);
             if self.has_bootstrapped() {
-                return is_released || is_dialled && !is_proven;
+                return is_released || (has_answered && is_of_other_cluster);
             }
         }
-        is_proven && !is_released
+
+        // A later refusal makes the seed silent again. With a key, an older agent cannot name its cluster.
+        let is_discounted = is_of_other_cluster && !self.is_keyed && trace == [Answer, Wait, Wait];
+        let reasons = self.machine.bootstrap.decision().reasons();
+        let is_named = reasons
+            .iter()
+            .any(|reason| reason.cause() == "incompatible_peer");
+        !is_released && !is_discounted && is_named == (has_answered && self.is_incompatible())
     }
 }
 
@@ -368,9 +358,9 @@ fn find_violation(mutant: Option<Mutant>) -> Option<(bool, SeedProgram, [Step; 3
 }
 
 /// Runs a lone founder through every sequence of three events at its seed, for each program that may listen there. It
-/// must wait while the listed seed is unchecked or incompatible and not declared gone, and must bootstrap otherwise.
+/// must wait while the listed seed may belong to its cluster and is not declared gone, and must bootstrap otherwise.
 #[test]
-fn only_incompatible_or_unchecked_seeds_block_bootstrap() {
+fn only_seeds_that_may_have_the_cluster_block_bootstrap() {
     let no_mutant = None;
 
     assert_eq!(find_violation(no_mutant), None);
@@ -382,7 +372,6 @@ fn only_incompatible_or_unchecked_seeds_block_bootstrap() {
 fn each_mutant_is_caught() {
     for mutant in [
         Mutant::NoProbe,
-        Mutant::IgnoresOpenDial,
         Mutant::ForgetsWhenDown,
         Mutant::TrustsUnauthenticatedPeer,
         Mutant::IgnoresRelease,

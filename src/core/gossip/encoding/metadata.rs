@@ -17,7 +17,7 @@ pub const MAX_RUMOUR: usize = 600;
 /// Maximum size of encoded metadata in bytes. Metadata is replicated to every member, so it is not meant for
 /// application data.
 pub const MAX_METADATA: usize = 16 << 10;
-/// Maximum number of tags beyond `MAX_TAGS`: the reserved ones, with room for those of later releases.
+/// Maximum number of tags beyond `MAX_TAGS`, which the reserved ones need. Release 0.9.0 accepts no more.
 const MAX_EXTRA_TAGS: usize = 32;
 /// Longest agent version that is shown, in bytes.
 const MAX_VERSION_LEN: usize = 64;
@@ -303,7 +303,10 @@ mod tests {
         full.tags.extend(
             (0..MAX_TAGS).map(|number| (format!("a{number}").parse().unwrap(), String::new())),
         );
-        for tag in ReservedTag::ALL.iter() {
+        let gossiped = ReservedTag::ALL
+            .iter()
+            .filter(|tag| **tag != ReservedTag::Trust);
+        for tag in gossiped.clone() {
             tag.write(&mut full.tags, Some("v"));
         }
 
@@ -314,7 +317,7 @@ mod tests {
         // on.
         let EncodedMetadata { tags, .. } = minicbor::decode(&bytes).unwrap();
         assert_eq!(tags.len(), MAX_TAGS);
-        for tag in ReservedTag::ALL.iter() {
+        for tag in gossiped {
             assert!(tags.contains_key(tag.name()), "{}", tag.name());
         }
         assert!(tags.contains_key("zone"));
