@@ -196,7 +196,7 @@ fn malicious_agent_cannot_block_server_restart() {
         forced: true,
         by: Author::default(),
     };
-    let forged: BTreeMap<_, _> = entries
+    let mut forged: BTreeMap<_, _> = entries
         .iter()
         .map(|founder| forge_certificate(vec![founder.clone()], Some(forced_override())))
         .collect();
@@ -204,6 +204,10 @@ fn malicious_agent_cannot_block_server_restart() {
         .keys()
         .map(|id| (*id, OverrideReply::Accepted))
         .collect();
+
+    // An agent that does not know the real cluster would be refused before it could present anything.
+    let certificate = serde_json::from_value(answer["certificate"].clone()).unwrap();
+    forged.insert(real_cluster, certificate);
 
     // A far higher start count would make the data of server `s1` look rolled back.
     let stale_data_claim = ServerDataClaim {
