@@ -1080,27 +1080,22 @@ mod tests {
         let now = start();
         let mut node = machine(1, now);
         node.join([node.me().addr()], now);
-        let Dial {
-            exchange, frame, ..
-        } = node.poll_dial().unwrap();
-        let answer = node
-            .handle_request(node.me().addr(), &mut frame.to_vec(), now)
-            .unwrap();
 
-        // The node starts a new generation before its own answer arrives.
-        let renewed = node.me().with_generation(node.me().epoch(), 1);
-        node.parts.swim.change_identity(renewed);
-        node.parts.dispatch(now);
-        node.handle_reply(exchange, Ok(&mut answer.to_vec()), now);
+        // The identity query comes first, and then the exchange of states.
+        for rejoins in [1, 2] {
+            let Dial {
+                exchange, frame, ..
+            } = node.poll_dial().unwrap();
+            let answer = node
+                .handle_request(node.me().addr(), &mut frame.to_vec(), now)
+                .unwrap();
 
-        // The answer has named an earlier generation, so the exchange of states follows.
-        let Dial {
-            exchange, frame, ..
-        } = node.poll_dial().unwrap();
-        let answer = node
-            .handle_request(node.me().addr(), &mut frame.to_vec(), now)
-            .unwrap();
-        node.handle_reply(exchange, Ok(&mut answer.to_vec()), now);
+            // The node starts a new generation before its own answer arrives.
+            let renewed = node.me().with_generation(node.me().epoch(), rejoins);
+            node.parts.swim.change_identity(renewed);
+            node.parts.dispatch(now);
+            node.handle_reply(exchange, Ok(&mut answer.to_vec()), now);
+        }
 
         // The join ends without a `DuplicateId` event, and the node recognises the address as its own.
         let events = drain_events(&mut node);

@@ -45,10 +45,10 @@ fn unlisted_host_completes_no_bootstrap() {
         list(&mut world, &listed, &listed);
         world.start_all(&listed);
 
-        let stranger = start_unlisted(&mut world, Role::Server);
+        let unlisted = start_unlisted(&mut world, Role::Server);
         world.run_for(2 * MINUTE);
 
-        for host in [0, 1, stranger] {
+        for host in [0, 1, unlisted] {
             assert_eq!(has_cluster(&world, host), mutant.is_some(), "host {host}");
         }
     }
@@ -72,7 +72,7 @@ fn unlisted_observer_learns_the_cluster_and_causes_no_polls() {
     assert!(world.provider_calls - calls_before <= 9);
 }
 
-/// The new agent may be a stranger that has been given a terminated host's address.
+/// The new agent may belong to another deployment, and have been given a terminated host's address.
 #[test]
 fn listing_from_before_a_hosts_arrival_does_not_admit_it() {
     let mut world = listed_cluster(4, None);
@@ -242,7 +242,9 @@ fn start_unlisted(world: &mut Simulation, role: Role) -> HostIndex {
 fn settings(role: Role) -> SimBootstrapSettings {
     let mut settings = SimBootstrapSettings::expect(3);
     settings.role = role;
-    settings.expect = settings.expect.filter(|_| role == Role::Server);
+    if role == Role::Observer {
+        settings.expect = None;
+    }
     settings
 }
 
