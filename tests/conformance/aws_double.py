@@ -16,7 +16,7 @@ import boto3
 import pytest
 from botocore.config import Config
 from botocore.validate import ParamValidator
-from cluster import documented
+from cluster import documented, without_tls
 from hosts import AGENT, REPO, TIMEOUT, eventually
 from werkzeug import Request, Response
 from werkzeug.serving import make_server
@@ -264,10 +264,10 @@ class Group:
         self.agent_flags = ""
 
     def launch(self, zone=None, keep_volume=False):
-        """Adds a host with the agent's command from the guide, and its instance. Nothing is started."""
+        """Adds a host with the guide's command for the agent, without TLS, and its instance. Nothing is started."""
         host = self.aws.connect(self.cluster.add_host())
-        host.commands["agent"] = documented("docs/how-to/autoscaling.md", "## Use your own group").replace("\\\n", "")
-        host.commands["agent"] = f"{host.commands['agent'].strip()} {self.agent_flags}"
+        command = documented("docs/how-to/autoscaling.md", "## Use your own group").replace("\\\n", "")
+        host.commands["agent"] = f"{without_tls(command).strip()} {self.agent_flags}"
         host.write("/etc/machine-id", uuid4().hex + "\n")
         root_volume = {"DeviceName": "/dev/sda1", "Ebs": {"VolumeSize": 8, "DeleteOnTermination": not keep_volume}}
         (instance,) = self.ec2.run_instances(

@@ -17,6 +17,11 @@ def documented(page, heading="", language="sh"):
     return text[text.index(heading) :].split(f"```{language}\n")[1].split("```")[0]
 
 
+def without_tls(commands):
+    """Turns documented commands for etcd into those of a cluster without TLS, whose ports the tests can inspect."""
+    return commands.replace(" --tls-ca-file /etc/chronik-agent/ca.pem", "")
+
+
 class Kind:
     """Everything the suite needs to know about one kind of server. kinds/NAME.py subclasses it as `Server`."""
 

@@ -357,6 +357,19 @@ def test_clients_reach_the_client_port(server: str, port: object) -> None:
         assert [it["FromPort"] for it in rules] == [it["ToPort"] for it in rules] == ports
 
 
+@pytest.mark.parametrize("server", TEMPLATES)
+def test_new_stack_admits_no_other_host(server: str) -> None:
+    """Every rule names one of the stack's own security groups, and that for clients starts empty."""
+    stack = resources(server)
+    rules = [it["Properties"] for it in stack.values() if it["Type"] == "AWS::EC2::SecurityGroupIngress"]
+    rules += [rule for it in stack.values() for rule in it["Properties"].get("SecurityGroupIngress", [])]
+    sources = {it["SourceSecurityGroupId"]["Ref"] for it in rules}
+    assert sources == {"ClientSecurityGroup", "LoadBalancerSecurityGroup", "ServerSecurityGroup"}
+    assert stack["LoadBalancer"]["Properties"]["SecurityGroups"] == [{"Ref": "LoadBalancerSecurityGroup"}]
+    data = stack["LaunchTemplate"]["Properties"]["LaunchTemplateData"]
+    assert data["SecurityGroupIds"] == [{"Ref": "ServerSecurityGroup"}]
+
+
 def test_volumes_outlive_their_instances_by_default():
     (device,) = resources()["LaunchTemplate"]["Properties"]["LaunchTemplateData"]["BlockDeviceMappings"]
     assert device["Ebs"]["DeleteOnTermination"] == {"Fn::If": ["RecoversAutomatically", True, False]}

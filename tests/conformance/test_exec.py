@@ -7,6 +7,7 @@ import pytest
 from cluster import documented
 from hosts import eventually
 from test_help import examples
+from test_tls import answers
 from test_volumes import bootstrap_with_volume
 
 PAGE = "docs/servers/etcd.md"
@@ -51,10 +52,9 @@ def etcd_members(host):
 def test_etcd_forms_one_cluster_from_files_variables_and_wrappers(new_cluster, version):
     cluster = new_cluster("etcd", version)
     by_flag, by_unit, by_shell = add_hosts(cluster, documented(PAGE, "### Configuration file"))
-    config = (
-        documented(PAGE, "### Configuration file", "yaml")
-        + "name: default\nproxy: 'off'\nenable-pprof: yes\nlog-outputs: [stderr]\n"
-    )
+    # The other hosts have no TLS.
+    plain = documented(PAGE, "### Configuration file", "yaml").partition("client-transport")[0].replace("https", "http")
+    config = plain + "name: default\nproxy: 'off'\nenable-pprof: yes\nlog-outputs: [stderr]\n"
     by_unit.commands["server"] = "chronik-agent exec -- etcd"
     by_unit.env |= {
         "ETCD_NAME": by_unit.name,
@@ -79,6 +79,16 @@ def test_etcd_forms_one_cluster_from_files_variables_and_wrappers(new_cluster, v
     assert urls == {host.name: [f"http://{host.ip}:2379"] for host in cluster.hosts}
     assert by_flag.path(ETCD_FILE).read_text() == config
     by_flag.check("curl -sSf http://127.0.0.1:2379/debug/pprof/cmdline")
+
+
+def test_documented_file_admits_no_one_without_a_certificate(new_cluster):
+    cluster = new_cluster("etcd", secure=True)
+    hosts = add_hosts(cluster, documented(PAGE, "### Configuration file"))
+    for host in hosts:
+        host.write(ETCD_FILE, documented(PAGE, "### Configuration file", "yaml"))
+    cluster.bootstrap()
+    assert_one_cluster(cluster)
+    assert not any(answers(host, port, flags) for host in hosts for port in (2379, 2380) for flags in (None, "-k"))
 
 
 @pytest.mark.parametrize("version", VERSIONS)

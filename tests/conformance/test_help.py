@@ -6,6 +6,7 @@ import re
 from cluster import documented
 from hosts import eventually
 from stores import etcd_with_store
+from test_tls import install_ca, move_client, tls, wait_until_secure
 
 # test_systemd_setup.py runs the examples that begin with these words, in this order.
 WITH_SYSTEMD = ("secrets", "setup", "--check", "tls", "maintenance run")
@@ -31,9 +32,10 @@ class Examples:
 
 def start_cluster(cluster, shown, flags=""):
     commands = {"agent": f"{shown.take('--retry-join')} {flags}", "server": shown.take("exec -- etcd")}
+    tls(cluster, "init")
     for host in cluster.hosts:
         host.commands = dict(commands)
-        host.start()
+        install_ca(host).start()
     cluster.wait_for_voters()
 
 
@@ -42,11 +44,14 @@ def test_examples_form_and_operate_a_cluster(new_cluster):
     first, *_ = (cluster.add_host() for _ in range(3))
     shown = Examples(first)
     start_cluster(cluster, shown)
-    first.check("etcdctl --endpoints host-2:2379 put greeting hello")
+    first.check(f"etcdctl {move_client(cluster)} --endpoints https://host-2:2379 put greeting hello")
+    wait_until_secure(cluster)
     for start in (*WITH_SYSTEMD, "backup now", "backup restore", "keys", "voters", "forget"):
         shown.take(start)
     # The tests of Chronik run this block.
     assert shown.take("exec --attest") in documented("docs/servers/chronik.md", "## Bootstrap")
+    # test_readme.py runs this block, on agents without --server.
+    assert shown.take("peers") in documented("README.md", "Create your server's data directory")
     # test_clone.py runs this block.
     assert shown.take("clone") in documented("docs/how-to/runbook.md", "## Make an independent cluster")
     assert first.run(shown.take("members --status")).returncode == 2
@@ -66,7 +71,7 @@ def test_examples_that_need_a_key_and_a_store(new_cluster):
         keys, backup, restore = map(shown.take, ("keys", "backup now", "backup restore"))
         eventually(lambda: first.check(f"{keys} && {backup}"))
 
-        stranger = cluster.add_host()
+        stranger = install_ca(cluster.add_host())
         stranger.write("/etc/chronik-agent/key", stranger.check("chronik-agent keygen"), 0o600)
         stranger.commands = dict(first.commands)
         stranger.start("agent")

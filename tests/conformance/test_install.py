@@ -9,7 +9,7 @@ import tomllib
 from pathlib import Path
 
 import pytest
-from cluster import documented
+from cluster import documented, without_tls
 from hosts import AGENT, REPO, eventually, shell
 from stores import require_backup
 
@@ -134,7 +134,7 @@ def check_cargo_install(new_cluster, root, *source):
     run("cargo", "install", *source, *flags, "--root", root, cwd=root)
     cluster = new_cluster("etcd")
     for _ in range(3):
-        host = cluster.add_host(documented("docs/tutorial.md", "### Start each host"))
+        host = cluster.add_host(without_tls(documented("docs/tutorial.md", "### Start each host")))
         host.install_agent(root / "bin/chronik-agent")
     cluster.bootstrap()
     cluster.start_writer().verify()

@@ -11,6 +11,7 @@ from aws_double import etcd_group
 from hosts import REPO, eventually
 
 KEY = "/etc/chronik-agent/key"
+CA = "/etc/chronik-agent/ca.pem"
 FORGET_CLUSTER = "rm -r /var/lib/chronik-agent"
 TIMED_OUT = 124
 
@@ -131,7 +132,8 @@ def test_readme_in_order(new_cluster):
 
         first.check(f"set -e\n{create_key}")
         for host in others:
-            host.write(KEY, first.path(KEY).read_text(), 0o600)
+            for file in (KEY, CA):
+                host.write(file, first.path(file).read_text(), 0o600)
         start(hosts, run_etcd, "agent", "server")
         for host in hosts:
             replay(host, use_etcd)

@@ -7,10 +7,12 @@ from booted_host import BootedHost
 from cluster import documented
 from hosts import AGENT, REPO, eventually
 from installation import CONFIG, KEY, follow, guide, install, on_each, start_agent
+from test_tls import CA, answers
 
 pytestmark = pytest.mark.nightly
 
 NOBODY = "runuser -u nobody --"
+LOG_IN = ". /etc/chronik-agent/etcdctl.env"
 
 
 def wait_for_status(host, *texts):
@@ -41,7 +43,10 @@ def test_new_installation_beside_debians_etcd(package, new_cluster, keeps_data):
     on_each(others, lambda host: (start_agent(host), follow(host, "## etcd")))
     for host in hosts:
         wait_for_status(host, "initial members are agreed", "standalone server")
+    follow(first, "Create the CA")
     for host in hosts:
+        host.write(CA, first.path(CA).read_text(), 0o600)
+        follow(host, "pass the CA")
         follow(host, "Replace its unit")
         wait_for_status(host, "/var/lib/etcd/default holds the data")
         assert not host.check("find /var/lib/etcd/ -path '*/etcd/member/*' -type f")
@@ -54,8 +59,9 @@ def test_new_installation_beside_debians_etcd(package, new_cluster, keeps_data):
     cluster.wait_for_voters()
     for host in hosts:
         wait_for_status(host, "HEALTHY")
-        value = eventually(lambda host=host: host.check("etcdctl get earlier --print-value-only"))
+        value = eventually(lambda host=host: host.check(f"{LOG_IN}; etcdctl get earlier --print-value-only"))
         assert value == ("value\n" if keeps_data else "")
+        assert not any(answers(host, port, flags) for port in (2379, 2380) for flags in (None, "-k"))
         assert "zone" not in host.api("/v1/self")["tags"]
         assert_restricted(host)
     if not keeps_data:
@@ -67,7 +73,7 @@ def restore_a_snapshot(cluster):
     first, *others = hosts = cluster.hosts
     save = documented("docs/how-to/backup.md", "## Take a snapshot by hand").replace("etcdutl", "etcdctl")
     restore = documented("docs/how-to/runbook.md", "## Restore a snapshot").replace("etcdutl", "etcdctl")
-    first.check(f"set -e; cd /srv; etcdctl put key saved\n{save}etcdctl put key later")
+    first.check(f"set -e; cd /srv; {LOG_IN}; etcdctl put key saved\n{save}etcdctl put key later")
     for host in others:
         shutil.copy(first.path("/srv/backup.db"), host.path("/srv/backup.db"))
     on_each(hosts, lambda host: host.check("systemctl stop etcd"))
@@ -77,7 +83,8 @@ def restore_a_snapshot(cluster):
     eventually(lambda: all("server_disagrees" in host.reasons() for host in hosts))
     first.check("chronik-agent bootstrap adopt --yes")
     cluster.wait_for_voters()
-    eventually(lambda: first.check("etcdctl get key --print-value-only") == "saved\n")
+    eventually(lambda: first.check(f"{LOG_IN}; etcdctl get key --print-value-only") == "saved\n")
+    assert not any(answers(host, 2380) for host in hosts)
 
 
 def replace_a_lost_token(host):

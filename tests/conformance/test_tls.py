@@ -86,6 +86,17 @@ def expiry(host, role="server"):
     return host.metric(f'chronik_agent_certificate_expiry_timestamp_seconds{{certificate="{role}"')
 
 
+def test_commands_of_the_reference_admit_no_one_without_a_certificate(new_cluster):
+    cluster = new_cluster("etcd")
+    tls(cluster, "init")
+    for _ in range(3):
+        install_ca(cluster.add_host(documented("docs/servers/etcd.md")))
+    move_client(cluster)
+    cluster.bootstrap()
+    wait_until_secure(cluster)
+    cluster.start_writer().verify()
+
+
 @pytest.mark.parametrize("version", VERSIONS)
 def test_ca_is_rotated_under_writes(new_cluster, version):
     cluster = new_cluster("etcd", version)

@@ -1,10 +1,12 @@
 """The agent verifies the server that it finds, and does not mistake a failed check for a failed server."""
 
 import json
+import shutil
 
 import pytest
 from cluster import documented
 from hosts import consistently, eventually
+from test_tls import CA, install_ca, move_client, wait_until_secure
 
 
 def state(host):
@@ -19,22 +21,25 @@ def test_readme_example(new_cluster):
     first.check("rm -r /etc/chronik-agent")
     first.check(documented("docs/tutorial.md", "## Create a key"))
     cluster.key = first.path("/etc/chronik-agent/key").read_text()
+    shutil.copy(first.path(CA), cluster.dir)
     for host in others:
-        host.write("/etc/chronik-agent/key", cluster.key, 0o600)
+        install_ca(host).write("/etc/chronik-agent/key", cluster.key, 0o600)
+    etcdctl = f"etcdctl {move_client(cluster)} --endpoints"
     cluster.bootstrap()
+    wait_until_secure(cluster)
     first.check("chronik-agent keys list")
 
-    fourth = cluster.add_host(commands)
-    fourth.check("etcdctl --endpoints http://host-1:2379 put greeting hello")
+    fourth = install_ca(cluster.add_host(commands))
+    fourth.check(f"{etcdctl} https://host-1:2379 put greeting hello")
     writer = cluster.start_writer()
     fourth.start()
-    eventually(lambda: fourth in cluster.kind.voters(first))
     cluster.wait_for_voters()
+    eventually(cluster.kind.check_replicas)
     eventually(lambda: fourth.wait_for_decision("resume", reasons=[])["me"]["voter"] is True)
     assert "must first be added" not in fourth.log("server")
     writer.verify()
-    assert fourth.check("etcdctl get greeting --print-value-only") == "hello\n"
-    fourth.check("etcdctl endpoint health --cluster")
+    assert fourth.check(f"{etcdctl} https://localhost:2379 get greeting --print-value-only") == "hello\n"
+    fourth.check(f"{etcdctl} https://localhost:2379 endpoint health --cluster")
 
 
 @pytest.mark.parametrize("announced", [True, pytest.param(False, marks=pytest.mark.nightly)])

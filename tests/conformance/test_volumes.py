@@ -136,7 +136,7 @@ def test_cluster_is_restored_from_a_spare(new_cluster):
     assert refusal.returncode == 1 and "is a learner" in refusal.text, refusal.text
 
     spare.stop("server")
-    steps = documented("docs/how-to/runbook.md", "### Only an etcd spare is left")
+    steps = documented("docs/how-to/runbook.md", "### Only an etcd spare is left").replace("https:", "http:")
     spare.check(steps.replace("etcdutl", "$(command -v etcdutl || command -v etcdctl)"))
     spare.start()
     eventually(lambda: spare.reasons() == ["server_disagrees"])

@@ -117,8 +117,9 @@ const GROUPS: &[(&str, &[&str])] = &[
 pub(super) const EXAMPLES: &[(&str, &str, &str)] = &[
     (
         "",
-        "--retry-join host-1,host-2,host-3 --bootstrap-expect 3 --server etcd",
-        "runs the agent on each of three hosts; `exec` then starts etcd",
+        "--retry-join host-1,host-2,host-3 --bootstrap-expect 3 --server etcd \
+         --tls-ca-file /etc/chronik-agent/ca.pem",
+        "runs on each of three hosts, with a CA from `tls init`; `exec` then starts etcd",
     ),
     (
         "",
@@ -190,7 +191,7 @@ pub(super) const EXAMPLES: &[(&str, &str, &str)] = &[
         "exec",
         "exec -- etcd --data-dir /var/lib/etcd --listen-peer-urls http://0.0.0.0:2380 \
          --listen-client-urls http://0.0.0.0:2379",
-        "waits for the decision of an agent with --server etcd, then runs etcd",
+        "waits for an agent with --server etcd and --tls-ca-file, then runs etcd with TLS",
     ),
     (
         "health",

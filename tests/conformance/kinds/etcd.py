@@ -5,7 +5,7 @@ import shutil
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from cluster import Kind
+from cluster import Kind, without_tls
 from hosts import shell
 
 
@@ -27,6 +27,10 @@ class Server(Kind):
             # The client is root by its CommonName. The agent's CommonName is not a user, so it needs the password.
             ca, cert, key = cluster.certificate("root")
             self.scheme, self.client_flags = "https", f"--cacert={ca} --cert={cert} --key={key}"
+
+    def commands(self):
+        """test_tls.py runs the page's first commands with their TLS."""
+        return without_tls(super().commands())
 
     def expect_users(self):
         """Gives the agents of all later hosts the password, for `Cluster.connect_client`."""
