@@ -1,4 +1,4 @@
-# Admits only clients in the namespace of etcd.yaml, whose etcd has no password.
+# Admits only pods with the label etcd-client=true as clients, because the etcd of etcd.yaml has no password.
 # Generated from deploy/helm/chronik-agent by deploy/kubernetes/generate. Do not edit.
 ---
 apiVersion: networking.k8s.io/v1
@@ -20,7 +20,7 @@ spec:
         - podSelector:
             matchLabels:
               app: "etcd"
-    - from: [{"podSelector":{}}]
+    - from: [{"podSelector":{"matchLabels":{"etcd-client":"true"}}}]
       ports: [{port: 2379}]
     - from: [{"namespaceSelector":{}}]
       ports: [{port: 7948}]

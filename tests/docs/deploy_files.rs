@@ -164,6 +164,21 @@ fn compose_files_take_the_image_from_one_setting() {
     }
 }
 
+#[test]
+fn etcd_without_authentication_admits_no_other_host() {
+    let compose = repository_file("deploy/compose.yaml");
+    for setting in ["ports:", "network_mode:", "networks:"] {
+        assert!(!compose.contains(setting), "compose.yaml has {setting}");
+    }
+
+    let policy = repository_file("deploy/kubernetes/network-policy.yaml");
+    let clients = r#"
+    - from: [{"podSelector":{"matchLabels":{"etcd-client":"true"}}}]
+      ports: [{port: 2379}]"#;
+    assert!(policy.contains(clients), "{policy}");
+    assert_eq!(policy.matches("2379").count(), 1, "{policy}");
+}
+
 /// The trial image lacks most features, so building it must not overwrite `localhost/chronik-agent`.
 #[test]
 fn trial_image_cannot_replace_the_full_image() {
