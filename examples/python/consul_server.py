@@ -23,7 +23,6 @@ def start(data: Path, decision: agent.Json) -> subprocess.Popen[bytes]:
         "server": True,
         "data_dir": str(data),
         "bind_addr": own,
-        "addresses": {"http": f"127.0.0.1 {own}"},
         "bootstrap_expect": len(peers) if decision["decision"] == "bootstrap" else 0,
         "retry_join": [peer for peer in peers if peer != own],
         "retry_interval": "1s",

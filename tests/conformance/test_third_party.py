@@ -64,6 +64,13 @@ def test_servers_that_leave_stop_and_stay_out(cluster):
 
 
 @pytest.mark.parametrize("cluster", ["consul"], indirect=True)
+def test_consuls_api_stays_on_loopback(cluster):
+    first, second, _ = cluster.hosts
+    first.check("curl -sSf -m 20 127.0.0.1:8500/v1/status/leader")
+    assert not second.run(f"curl -sSf -m 20 {first.ip}:8500/v1/status/leader").ok
+
+
+@pytest.mark.parametrize("cluster", ["consul"], indirect=True)
 def test_status_is_true_after_all_hosts_move_and_while_a_newcomer_fails(cluster):
     for host in cluster.hosts:
         host.kill()

@@ -18,8 +18,11 @@ class Server(Kind):
         commands = documented("examples/python/README.md", self.heading)
         return commands.replace("python3 /opt/store", f"{sys.executable} -B {REPO}/examples/python")
 
+    def connect(self, host):
+        return HTTPConnection(host.ip, self.port, timeout=5)
+
     def request(self, host, method, path):
-        connection = HTTPConnection(host.ip, self.port, timeout=5)
+        connection = self.connect(host)
         try:
             connection.request(method, path)
             response = connection.getresponse()
