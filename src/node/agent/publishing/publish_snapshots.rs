@@ -414,6 +414,7 @@ fn record_notices(notices: Vec<Event>, next: &mut Snapshot) -> Vec<Arc<Event>> {
 /// Returns true if `next` is more than a periodic refresh of `last`.
 fn has_changed(last: &Snapshot, next: &Snapshot) -> bool {
     last.membership.index != next.membership.index
+        || last.roster != next.roster
         || last.quorum.index != next.quorum.index
         || last.founding.index != next.founding.index
         || last.discovery.index != next.discovery.index
