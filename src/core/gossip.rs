@@ -75,7 +75,7 @@ use crate::{
     wire::{Gate, KeyChange, KeyState, Keyring},
 };
 
-pub(crate) use self::join::Affiliation;
+pub(crate) use self::join::{Affiliation, FRESH_LISTING};
 pub use self::{identity::future_epoch_check::is_far_ahead, join::SeedListings};
 
 /// The gossip state machine, which tracks cluster membership and detects failed members.

@@ -11,7 +11,7 @@ use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     net::{IpAddr, SocketAddr},
     sync::Arc,
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 use ipnet::IpNet;
@@ -19,7 +19,7 @@ use ipnet::IpNet;
 use crate::{
     bootstrap::{Cluster, PeerTable},
     discovery::Discovery,
-    gossip::Gossip,
+    gossip::{FRESH_LISTING, Gossip},
     membership::{
         BootstrapSummary, Member, Metadata, ReservedTag,
         standing::{self, Standing},
@@ -27,8 +27,6 @@ use crate::{
     node::{Endpoints, NodeId, Role},
 };
 
-/// Age up to which a listing is about a member that arrives at its address. A cloud needs longer to reuse an address.
-const FRESH_LISTING: Duration = Duration::from_secs(10);
 /// Number of newcomers that an agent vouches for. An agent that has missed one polls for itself.
 const MAX_VOUCHED: usize = 20;
 /// Number of ignored members that an agent names.

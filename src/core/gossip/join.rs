@@ -20,7 +20,7 @@ use rand::{
 };
 
 pub use self::introduction::SeedListings;
-pub(crate) use self::lineage::Affiliation;
+pub(crate) use self::{introduction::FRESH_LISTING, lineage::Affiliation};
 use self::{
     introduction::{AddressSource, Introductions},
     lineage::{Counterpart, LineageCheck, Surroundings},

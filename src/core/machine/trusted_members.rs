@@ -103,10 +103,7 @@ impl Machine {
             (ReservedTag::Vouched, vouched.as_deref()),
             (ReservedTag::Refused, refused.as_deref()),
         ];
-        let published = &self.gossip.own_metadata().tags;
-        if tags.iter().any(|(tag, value)| tag.of(published) != *value) {
-            self.set_tags(tags, now);
-        }
+        self.set_tags_if_changed(tags, now);
     }
 
     pub(super) fn pass_affiliation_to_gossip(&mut self) {

@@ -242,6 +242,18 @@ impl Machine {
         }
     }
 
+    /// Like [`Self::set_tags`], for tags that are derived in every refresh. Unchanged ones cost no allocation.
+    pub(super) fn set_tags_if_changed<const N: usize>(
+        &mut self,
+        tags: [(ReservedTag, Option<&str>); N],
+        now: Instant,
+    ) {
+        let published = &self.gossip.own_metadata().tags;
+        if tags.iter().any(|(tag, value)| tag.of(published) != *value) {
+            self.set_tags(tags, now);
+        }
+    }
+
     pub(super) fn publish_tags(&mut self, now: Instant) {
         self.publish_metadata(self.gossip.own_metadata().clone(), now);
     }
@@ -410,10 +422,7 @@ impl Machine {
             (ReservedTag::Seats, seats.as_deref()),
             (ReservedTag::Successor, self.voters.succession.readiness()),
         ];
-        let published = &self.gossip.own_metadata().tags;
-        if tags.iter().any(|(tag, value)| tag.of(published) != *value) {
-            self.set_tags(tags, now);
-        }
+        self.set_tags_if_changed(tags, now);
 
         while let Some((to, message)) = self.voters.succession.poll_message() {
             self.gossip.send_bootstrap_message(to, message, now);

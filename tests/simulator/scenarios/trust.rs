@@ -126,6 +126,22 @@ fn agents_on_standby_trust_a_newcomer_without_polling() {
 }
 
 #[test]
+fn admission_hardly_delays_a_listed_replacement() {
+    let [with, without] = [None, Some(PollMutant::TrustsEveryone)].map(time_to_seat);
+    assert!(with <= without + 3 * SECOND, "{with:?} against {without:?}");
+}
+
+/// Prints the figures in the manual's page on performance.
+#[test]
+fn admission_adds_few_calls_in_a_large_fleet() {
+    let [with, without] = [None, Some(PollMutant::TrustsEveryone)].map(calls_of_large_fleet);
+    println!("calls to start, and in the next ten minutes: {with:?}, against {without:?}");
+    for (with, without) in with.into_iter().zip(without) {
+        assert!(with <= without + without / 10);
+    }
+}
+
+#[test]
 fn formed_clusters_merge_neither_by_a_seed_nor_by_a_join_nor_through_an_observer() {
     for link in ["seed", "join", "observer"] {
         for is_mutant in [false, true] {
@@ -227,6 +243,27 @@ fn listed_cluster(count: usize, mutant: Option<PollMutant>) -> Simulation {
     world.start_all(&all[3..]);
     world.run_for(MINUTE);
     world
+}
+
+fn time_to_seat(mutant: Option<PollMutant>) -> Duration {
+    let mut world = listed_cluster(3, mutant);
+    world.leave(FOUNDERS[2]);
+    world.run_for(MINUTE);
+
+    let new = world.add_server(settings(Role::Server), vec![]);
+    world.set_participation(new, Participation::Successor);
+    list(&mut world, &[0, 1, new], &[0, 1, new]);
+    world.start(new);
+    let took = world.run_until(MINUTE, |world| has_seat(world, new));
+    took.expect("the replacement gets the seat")
+}
+
+/// Returns the calls to the provider until 200 agents have started, and those in the next ten minutes.
+fn calls_of_large_fleet(mutant: Option<PollMutant>) -> [u64; 2] {
+    let mut world = listed_cluster(200, mutant);
+    let to_start = world.provider_calls;
+    world.run_for(10 * MINUTE);
+    [to_start, world.provider_calls - to_start]
 }
 
 /// Starts an agent whose only seed is the first host.

@@ -19,7 +19,7 @@ use crate::{
 
 /// Age up to which a provider's result introduces any node that answers at an address that is not a member's. It covers a
 /// join round, and is less than a cloud needs to terminate an instance and boot another at its address.
-const FRESH_LISTING: Duration = Duration::from_secs(10);
+pub(crate) const FRESH_LISTING: Duration = Duration::from_secs(10);
 /// Time for which a provider may still list a member's address after that member has failed or left. Until then, a new
 /// node there is introduced only by a poll that began after it was seen.
 const LISTING_LAG: Duration = Duration::from_secs(30);
