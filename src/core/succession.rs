@@ -81,7 +81,7 @@ pub use self::{
     data_problem::DataProblem,
     departures::is_retirement_known,
     evidence::{Consequence, Departure, digest},
-    identity::{DataIdentity, Refusal, RefusalKind, SeatReport},
+    identity::{DataIdentity, RecordAs, Refusal, RefusalKind, SeatReport},
     intent::{Participation, SuccessionRequest},
     inventory::{Inventory, InventoryRequest},
     list_state::ListState,
@@ -709,6 +709,12 @@ impl Succession {
 
     fn consensus(&self) -> Option<&Consensus> {
         self.current.as_ref().map(|(_, consensus)| consensus)
+    }
+
+    /// Returns true while a ballot that this node has taken part in could still change the seats.
+    fn is_undecided(&self) -> bool {
+        self.consensus()
+            .is_some_and(|consensus| consensus.state().promised.is_some())
     }
 
     fn stored_record(&self, cluster_id: ClusterId) -> Option<&SuccessionRecord> {

@@ -10,6 +10,7 @@ pub(crate) mod exit;
 mod flag_compat;
 mod help;
 pub(crate) mod output;
+pub(crate) mod this_program;
 pub(crate) mod wait_condition;
 
 pub(crate) use self::{

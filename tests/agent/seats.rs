@@ -61,7 +61,7 @@ fn command_waits_for_every_seat_and_status_names_the_silent_one() {
 #[test]
 fn data_keeps_its_seat_on_another_host_and_a_copy_is_refused() {
     let [first, second, mut third] = start_founders();
-    let dirs = create_cluster([&first, &second, &third], "");
+    let dirs = create_cluster([&first, &second, &third]);
     let spare = start_spare(&first);
 
     let refused = run_cli_on(&spare, &peers_command(&dirs[2]));
@@ -83,7 +83,7 @@ fn data_keeps_its_seat_on_another_host_and_a_copy_is_refused() {
 #[test]
 fn server_that_has_lost_its_disk_joins_as_a_new_member() {
     let founders = start_founders();
-    let [dir, ..] = &create_cluster(founders.each_ref(), "");
+    let [dir, ..] = &create_cluster(founders.each_ref());
     wipe(dir);
 
     let answer = take_seat(&founders[0], dir);
@@ -92,13 +92,15 @@ fn server_that_has_lost_its_disk_joins_as_a_new_member() {
         (&answer["seat"], &answer["ordinal"], &answer["create"]),
         (&json!(1), &json!(4), &json!(false))
     );
+    wait_for_status(&founders[0], "DEGRADED", "2 of 3 complete");
+    dir.file("data", "");
     wait_until_healthy(&founders[0]);
 }
 
 #[test]
 fn another_directory_does_not_cost_the_data_its_seat() {
     let founders = start_founders();
-    let [dir, ..] = &create_cluster(founders.each_ref(), "");
+    let [dir, ..] = &create_cluster(founders.each_ref());
     let [empty, unrelated] = [TestDir::new(), TestDir::new()];
     unrelated.file("notes", "");
 
@@ -121,7 +123,7 @@ fn another_directory_does_not_cost_the_data_its_seat() {
 fn refused_request_for_a_turn_leaves_no_mark() {
     let founders = start_founders();
     let [first, second, third] = &founders;
-    let _dirs = create_cluster([first, second, third], "");
+    let _dirs = create_cluster([first, second, third]);
     wait_for_health(first, "caught-up", 200);
     assert_succeeds(first, "drain");
 
@@ -138,27 +140,66 @@ fn refused_request_for_a_turn_leaves_no_mark() {
 }
 
 #[test]
-fn joining_server_is_no_copy_until_it_reports_later() {
+fn joining_server_is_no_copy_until_its_directory_has_data() {
     let founders = start_founders();
     let [first, second, third] = &founders;
-    let dirs = create_cluster([first, second, third], " --report-later");
+    let dirs = start_cluster([first, second, third]);
 
     let refused = run_cli_on(first, "leave --for-good");
     assert!(refused.stderr.contains("the last copy"), "{refused:?}");
-    take_seat(second, &dirs[1]);
+    dirs[1].file("data", "");
     wait_for_status(first, "DEGRADED", "has not reported data");
 
-    take_seat(third, &dirs[2]);
+    dirs[2].file("data", "");
     wait_until_healthy(first);
+}
+
+#[test]
+fn joining_server_keeps_its_ordinal_only_while_it_has_written_nothing() {
+    let founders = start_founders();
+    let [_, dir, _] = &start_cluster(founders.each_ref());
+    assert_eq!(take_seat(&founders[1], dir)["ordinal"], 2);
+
+    wipe(dir);
+
+    assert_eq!(take_seat(&founders[1], dir)["ordinal"], 4);
+}
+
+#[test]
+fn exec_reports_a_joining_server_only_once_it_has_data() {
+    let founders = start_founders();
+    let [first, _, third] = &founders;
+    let [_, _, dir] = &create_cluster(founders.each_ref());
+    wipe(dir);
+    let signals = TestDir::new();
+    let [path, signal] = [dir, &signals].map(|dir| dir.0.display().to_string());
+    let script = format!(
+        "echo {{{{ ordinal }}}}; touch {signal}/running; while [ -e {signal}/running ]; do sleep 0.1; done"
+    );
+    let http = third.http_flag();
+    let server =
+        thread::spawn(move || run(["exec", &http, "--attest", &path, "--", "sh", "-c", &script]));
+    let running = signals.0.join("running");
+    poll_until(TIMEOUT, || {
+        running.exists().then_some(()).ok_or_else(String::new)
+    });
+
+    assert_eq!(look_at_peers(third)["peers"][2]["has_data"], false);
+    wait_for_health(first, "caught-up", 503);
+    dir.file("data", "");
+    wait_for_health(first, "caught-up", 200);
+
+    std::fs::remove_file(running).unwrap();
+    assert_eq!(server.join().unwrap().stdout, "4\n");
 }
 
 #[test]
 fn host_goes_only_while_most_copies_stay() {
     let founders = start_founders();
     let [first, second, third] = &founders;
-    let dirs = create_cluster([first, second, third], " --report-later");
+    let dirs = start_cluster([first, second, third]);
     let spare = start_spare(first);
-    take_seat(second, &dirs[1]);
+    dirs[1].file("data", "");
     wait_for_status(first, "DEGRADED", "2 of 3 complete");
 
     for command in [
@@ -179,7 +220,7 @@ fn host_goes_only_while_most_copies_stay() {
     assert_eq!(third.get("/v1/health?for=vote").status(), 503);
     assert_eq!(first.get("/v1/health?for=vote").status(), 200);
 
-    take_seat(third, &dirs[2]);
+    dirs[2].file("data", "");
     wait_for_health(&spare, "caught-up", 200);
     assert_succeeds(first, "wait --for caught-up");
     assert_succeeds(first, "leave --for-good");
@@ -189,7 +230,7 @@ fn host_goes_only_while_most_copies_stay() {
 fn drained_server_keeps_the_turn_until_the_drain_is_cancelled() {
     let founders = start_founders();
     let [first, second, third] = &founders;
-    let _dirs = create_cluster([first, second, third], "");
+    let _dirs = create_cluster([first, second, third]);
     wait_for_health(first, "caught-up", 200);
 
     assert_succeeds(first, "drain");
@@ -249,7 +290,7 @@ fn move_of_a_seat_runs_the_handler_on_one_host_until_it_succeeds() {
 fn exec_restarts_its_server_in_a_turn_when_the_seats_change_its_command() {
     let founders = start_founders();
     let [first, second, third] = &founders;
-    let dirs = create_cluster([first, second, third], "");
+    let dirs = create_cluster([first, second, third]);
     let spare = start_spare(first);
     let dir = dirs[0].0.display().to_string();
     let script = format!(
@@ -271,7 +312,9 @@ fn exec_restarts_its_server_in_a_turn_when_the_seats_change_its_command() {
             .then_some(())
             .ok_or(turn.body)
     });
-    take_seat(&spare, &TestDir::new());
+    let successors_dir = TestDir::new();
+    take_seat(&spare, &successors_dir);
+    successors_dir.file("data", "");
 
     assert_eq!(server.join().unwrap().stdout, "2\n4\n");
 }
@@ -279,7 +322,7 @@ fn exec_restarts_its_server_in_a_turn_when_the_seats_change_its_command() {
 #[test]
 fn last_copy_is_replaced_only_with_consent() {
     let [mut first, second, third] = start_founders();
-    let _dirs = create_cluster([&first, &second, &third], " --report-later");
+    let _dirs = start_cluster([&first, &second, &third]);
     let name = first.get("/v1/self").json()["name"]
         .as_str()
         .unwrap()
@@ -318,7 +361,7 @@ fn creator_is_told_again_while_its_server_has_written_nothing() {
 #[test]
 fn loss_of_all_data_is_a_failure_until_an_operator_creates_again() {
     let agent = AgentProcess::start(&["--bootstrap-expect", "1"]);
-    let [dir] = create_cluster([&agent], "");
+    let [dir] = create_cluster([&agent]);
     std::fs::remove_file(dir.0.join("data")).unwrap();
 
     let waited = run_cli_on(&agent, &format!("{} --timeout 2s", peers_command(&dir)));
@@ -333,7 +376,7 @@ fn loss_of_all_data_is_a_failure_until_an_operator_creates_again() {
 #[test]
 fn data_of_another_cluster_is_refused_until_it_is_moved_aside() {
     let [agent, other] = [(); 2].map(|()| AgentProcess::start(&["--bootstrap-expect", "1"]));
-    let [dir] = create_cluster([&other], "");
+    let [dir] = create_cluster([&other]);
 
     for command in [
         peers_command(&dir),
@@ -349,7 +392,6 @@ fn data_of_another_cluster_is_refused_until_it_is_moved_aside() {
     wait_until_healthy(&agent);
 }
 
-/// A mistyped directory would stay empty, so that the creator would create the cluster at each start.
 /// All agents are new, and the servers make the two plain calls of 0.9.0.
 #[test]
 fn data_from_before_the_agents_gets_no_seat_by_a_plain_request() {
@@ -370,6 +412,7 @@ fn data_from_before_the_agents_gets_no_seat_by_a_plain_request() {
     assert_eq!(take_seat(first, &dir)["create"], false);
 }
 
+/// A mistyped directory would stay empty, so that the creator would create the cluster at each start.
 #[test]
 fn command_refuses_a_data_directory_that_does_not_exist() {
     let dir = TestDir::new();
@@ -519,7 +562,7 @@ fn exec_tells_one_server_to_create_the_cluster_and_only_once() {
 #[test]
 fn exec_keeps_the_ordinal_of_data_that_outlives_its_agent() {
     let [first, second, mut old_agent] = start_founders();
-    let [_, _, dir] = create_cluster([&first, &second, &old_agent], "");
+    let [_, _, dir] = create_cluster([&first, &second, &old_agent]);
     let start_server = |agent: &AgentProcess| {
         let dir = dir.0.display().to_string();
         let script = format!("touch {dir}/data; echo {{{{ ordinal }}}}");
@@ -556,7 +599,7 @@ fn exec_keeps_the_ordinal_of_data_that_outlives_its_agent() {
 #[test]
 fn running_server_keeps_its_seat_when_its_agent_loses_its_state() {
     let [first, second, mut old_agent] = start_founders();
-    let [_, _, dir] = create_cluster([&first, &second, &old_agent], "");
+    let [_, _, dir] = create_cluster([&first, &second, &old_agent]);
     let [addr, seed] = [&old_agent, &first].map(|agent| {
         let myself = agent.get("/v1/self").json();
         myself["addr"].as_str().unwrap().to_owned()
@@ -695,23 +738,31 @@ fn ask_together(agents: &[AgentProcess; 3]) -> [Value; 3] {
     answers
 }
 
-/// Runs `peers` with `flags` on all hosts together, and returns their directories, each with a file of data.
-fn create_cluster<const N: usize>(agents: [&AgentProcess; N], flags: &str) -> [TestDir; N] {
+/// Returns the directories of servers that have all written data, once their seats are full.
+fn create_cluster<const N: usize>(agents: [&AgentProcess; N]) -> [TestDir; N] {
+    let dirs = start_cluster(agents);
+    for dir in &dirs {
+        dir.file("data", "");
+    }
+    for agent in agents {
+        wait_until_healthy(agent);
+    }
+    dirs
+}
+
+/// Runs `peers` on all hosts together, and returns their directories. Only the creator's, the first, has data.
+fn start_cluster<const N: usize>(agents: [&AgentProcess; N]) -> [TestDir; N] {
     let dirs = [(); N].map(|()| TestDir::new());
     let commands = Vec::from_iter(agents.iter().zip(&dirs).map(|(agent, dir)| {
-        let line = format!(
-            "{}{flags} --timeout 30s {}",
-            peers_command(dir),
-            agent.http_flag()
-        );
+        let line = format!("{} --timeout 30s {}", peers_command(dir), agent.http_flag());
         thread::spawn(move || run(line.split(' ')))
     }));
 
-    for (command, dir) in commands.into_iter().zip(&dirs) {
+    for command in commands {
         let output = command.join().unwrap();
         assert_eq!(output.code, 0, "{output:?}");
-        dir.file("data", "");
     }
+    dirs[0].file("data", "");
     dirs
 }
 

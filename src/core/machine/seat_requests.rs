@@ -5,7 +5,7 @@ use std::time::Instant;
 use super::{Machine, voter_succession::surroundings};
 use crate::{
     bootstrap::DataLoss,
-    succession::{Asker, CreatorRefused, NoPeers, Peers, SeatReport},
+    succession::{Asker, CreatorRefused, NoPeers, Peers, RecordAs, SeatReport},
 };
 
 impl Machine {
@@ -30,18 +30,42 @@ impl Machine {
     ///
     /// # Errors
     /// Fails if the data may not start on this host. The creator's first report also fails until a ballot has made its
-    /// seat full, and for good if another host has the role.
-    pub fn check_report(&mut self, seat_report: SeatReport, now: Instant) -> Result<(), NoPeers> {
+    /// seat full, and for good if another host has the role. The start of an empty server that joins likewise needs a ballot.
+    pub fn check_report(
+        &mut self,
+        seat_report: SeatReport,
+        now: Instant,
+    ) -> Result<RecordAs, NoPeers> {
         let SeatReport {
             report,
             identity,
             is_start,
         } = seat_report;
+        self.refresh_tracker.mark_outdated();
+
+        let starts_empty = is_start && !report.has_state;
+        if starts_empty
+            && let Some(identity) = identity
+            && !self.bootstrap.is_about_to_create()
+            && let Some(view) = surroundings!(self).view(&self.voters.succession)
+            && view.cluster.id == identity.cluster_id
+            && !view.is_listed_by_server
+        {
+            self.voters
+                .succession
+                .begin_joining(identity.ordinal, &view, now)?;
+            return Ok(RecordAs::Report);
+        }
+
         let has_data = report.has_state || is_start;
+        let record_as = if is_start {
+            RecordAs::Start
+        } else {
+            RecordAs::Report
+        };
         self.voters
             .succession
             .present(identity.filter(|_identity| has_data), now);
-        self.refresh_tracker.mark_outdated();
 
         // An identity belongs to a cluster with seats. A report of its data would have the agents wait for an adoption.
         match surroundings!(self).view(&self.voters.succession) {
@@ -50,7 +74,7 @@ impl Machine {
             None => {}
         }
         if !has_data || !self.bootstrap.is_about_to_create() {
-            return Ok(());
+            return Ok(record_as);
         }
 
         let view = surroundings!(self).view_for_server(&self.voters.succession)?;
@@ -61,7 +85,7 @@ impl Machine {
         } else {
             self.server_attests(report, now);
         }
-        Ok(())
+        Ok(record_as)
     }
 
     /// Returns true if the local server has reported data, and the voters are about to agree that its seat is full.

@@ -19,8 +19,9 @@ use crate::{
 const FORCED: char = 'f';
 const MAY_HAVE_DATA: char = 'd';
 /// The letter for each known content of a seat.
-const CONTENT_LETTERS: [(Content, &str); 3] = [
+const CONTENT_LETTERS: [(Content, &str); 4] = [
     (Content::Empty, "e"),
+    (Content::Joining, "j"),
     (Content::Full, "f"),
     (Content::Lost, "l"),
 ];

@@ -35,6 +35,9 @@ pub(super) enum Content {
     /// It has had data under this ordinal, and no longer has. It must not start with that ordinal again.
     #[n(3)]
     Lost,
+    /// A launcher has started it empty, and it has not reported data since. It is no copy, but may have written one.
+    #[n(4)]
+    Joining,
 }
 
 /// What the local server has last said about its data.
@@ -49,6 +52,8 @@ pub(super) enum LocalData {
     Absent,
     /// It has none, and has provably written nothing since it was last allowed to start.
     Unwritten,
+    /// It had none when a launcher started it under its seat's ordinal.
+    Joining,
 }
 
 /// What an agent knows about its own server.
@@ -67,14 +72,15 @@ pub(super) struct LocalServer {
 impl Content {
     /// Returns the content that follows from what the holder's `server` has said.
     pub(super) fn after(self, server: LocalServer) -> Self {
-        use LocalData::{Absent, Foreign, Present, Unreported, Unwritten};
+        use LocalData::{Absent, Foreign, Joining, Present, Unreported, Unwritten};
 
         match (server.data, self) {
             (Present, _) | (Unreported, Self::Full) => Self::Full,
             // The creator may try again without a ballot, so its seat must go on keeping others from the role.
             (Unwritten, Self::Full) if server.was_told_to_create => Self::Full,
             (Absent, Self::Full) if server.was_told_to_create && !server.has_run => Self::Full,
-            (Foreign | Absent, Self::Full) | (_, Self::Lost) => Self::Lost,
+            (Foreign | Absent, Self::Full | Self::Joining) | (_, Self::Lost) => Self::Lost,
+            (Joining, _) | (Unreported, Self::Joining) => Self::Joining,
             (Foreign, _) => Self::Unknown,
             (Absent | Unreported, Self::Unknown) if server.has_run => Self::Lost,
             (Absent | Unreported | Unwritten, _) if server.has_asked => Self::Empty,

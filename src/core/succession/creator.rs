@@ -74,7 +74,9 @@ impl CreatorFacts<'_> {
         if self.full_voter.is_some() {
             return match content {
                 Content::Lost => Verdict::Renumber,
-                Content::Unknown | Content::Empty | Content::Full => Verdict::Join,
+                Content::Unknown | Content::Empty | Content::Joining | Content::Full => {
+                    Verdict::Join
+                }
             };
         }
 
@@ -116,6 +118,12 @@ impl CreatorFacts<'_> {
             .remaining_seats()
             .filter(|seat| seat.content != Content::Empty);
         silent.map(|seat| seat.holder)
+    }
+
+    /// Returns a holder whose server may have copied the data, but has not reported that.
+    pub(super) fn joiner(&self) -> Option<NodeId> {
+        let mut seats = self.remaining_seats();
+        Some(seats.find(|seat| seat.content == Content::Joining)?.holder)
     }
 
     /// Returns the number of lower seats, which come first in the choice of the creator.

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use super::{creator::Verdict, notes::Notes, peers::Seating};
+use super::{content::Content, creator::Verdict, notes::Notes, peers::Seating};
 
 /// Why the seats do not all have their data. Each string is a host's name.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -18,6 +18,8 @@ pub enum DataProblem {
     NoCreator { is_awaited: bool },
     /// No seat has data, but this host has.
     Unseated(String),
+    /// No seat is full, but the server of this host has been started to join, and may have copied the data.
+    UnreportedCopy(String),
     /// The seats have had data, and none has any now.
     AllLost,
     /// The servers of the `empty` hosts have not reported data. `creator` is set if no other has ever done so either.
@@ -60,6 +62,9 @@ impl Seating<'_> {
                 Some(DataProblem::CreatorWaits(self.name_of(host)))
             }
             Verdict::AwaitCreator(host) => Some(DataProblem::CreatorDown(self.name_of(host))),
+            Verdict::NoData if let Some(host) = facts.joiner() => {
+                Some(DataProblem::UnreportedCopy(self.name_of(host)))
+            }
             Verdict::NoData if self.has_had_data() => Some(DataProblem::AllLost),
             Verdict::NoData => facts.server.has_asked.then_some(DataProblem::NoCreator {
                 is_awaited: self.intent.has_launcher,
@@ -110,7 +115,7 @@ impl Seating<'_> {
             .seats
             .entries
             .iter()
-            .filter(|seat| seat.has_used_ordinal());
+            .filter(|seat| matches!(seat.content, Content::Full | Content::Lost));
         let only_holder = used
             .next()
             .map(|seat| seat.holder)

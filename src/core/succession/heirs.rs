@@ -92,14 +92,22 @@ impl Policy<'_> {
         })
     }
 
-    /// Returns a waiting host that has data, while no seat has any or has an heir. It outranks every holder.
+    /// Returns a waiting host whose data belongs to no seat, and outranks every holder without data.
+    ///
+    /// Data that is older than the seats does so until each seat has some. Once there has been a creator, such data may
+    /// be a stray file, so it does only while no seat has any.
     pub(super) fn stranded_copy(&self) -> Option<NodeId> {
-        let seats = &self.seats.entries;
-        if !self.bootstrap.has_report_about(self.cluster_id)
-            || seats
-                .iter()
-                .any(|seat| self.has_data(seat) || self.heir_of(seat).is_some())
-        {
+        if !self.bootstrap.has_report_about(self.cluster_id) {
+            return None;
+        }
+
+        let mut seats = self.seats.entries.iter();
+        let lacks_data = |seat: &Seat| !self.has_data(seat) && self.heir_of(seat).is_none();
+        let is_data_needed = match self.seats.creation.creator {
+            Some(_) => seats.all(lacks_data),
+            None => seats.any(lacks_data),
+        };
+        if !is_data_needed {
             return None;
         }
 
@@ -108,6 +116,7 @@ impl Policy<'_> {
                 && seeks_vote(host)
                 && ReservedTag::Held.of(&host.tags).is_none()
                 && Notes::of(host).refusal.is_none()
+                && self.inheritance_of(host.id).is_none()
         });
         Some(host?.id)
     }
@@ -117,7 +126,7 @@ impl Policy<'_> {
         let Some(seat) = self.seats.entry_of(voter) else {
             return false;
         };
-        self.heir_of(seat).is_some() || self.stranded_copy().is_some()
+        self.heir_of(seat).is_some() || (!self.is_full(&voter) && self.stranded_copy().is_some())
     }
 
     /// Returns the heirs for which seats are reserved.

@@ -11,8 +11,17 @@ pub struct SeatReport {
     pub report: ServerReport,
     /// The member to which the data belongs, if the server keeps that.
     pub identity: Option<DataIdentity>,
-    /// True if a launcher is about to start the server, which counts as having data from then on.
+    /// True if a launcher is about to start the server.
     pub is_start: bool,
+}
+
+/// How the caller records a [`SeatReport`] that has been accepted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RecordAs {
+    /// A start, from which the server counts as having data.
+    Start,
+    /// A report. An empty server that joins from its seat has data only once it says so.
+    Report,
 }
 
 /// The member to which a server's data belongs.

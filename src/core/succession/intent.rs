@@ -53,6 +53,8 @@ pub(super) struct ServerIntent {
     pub(super) waits_until: Option<Instant>,
     /// True while the creator's report of data waits for its ballot.
     pub(super) is_creating: bool,
+    /// The ordinal with which a launcher starts the empty server, until that server reports again.
+    pub(super) joins_as: Option<u32>,
     /// When the server first presented its present identity to this run of the agent.
     pub(super) presented_at: Option<Instant>,
     pub(super) order: Option<CreatorOrder>,
@@ -110,12 +112,15 @@ impl Intent {
         }
         if policy.stranded_copy() == Some(me) {
             // A holder that has not spoken may have data too, so one that has said that it is empty gives way first.
-            let weakest = policy.seats.occupied().max_by_key(|seat| {
-                (
-                    !policy.is_live(&seat.holder),
-                    seat.content == Content::Empty,
-                )
-            });
+            let seats = policy.seats.occupied();
+            let weakest = seats
+                .filter(|seat| !policy.has_data(seat) && policy.heir_of(seat).is_none())
+                .max_by_key(|seat| {
+                    (
+                        !policy.is_live(&seat.holder),
+                        seat.content == Content::Empty,
+                    )
+                });
             return policy.next_step(me, weakest.map(|seat| seat.holder));
         }
         if policy.keeps_vacancies_for_data() || self.may_become_heir(me, policy) {

@@ -101,6 +101,10 @@ pub enum NoPeers {
         "this host may no longer be the creator: do not create the cluster, but ask /v1/peers again"
     )]
     NoLongerCreator,
+    #[error(
+        "this host no longer has the ordinal {0}: do not start the server, but ask for its peers again"
+    )]
+    SeatChanged(u32),
 }
 
 impl NoPeers {
@@ -110,6 +114,7 @@ impl NoPeers {
             self,
             Self::ListedByServer
                 | Self::NoLongerCreator
+                | Self::SeatChanged(_)
                 | Self::Refused(
                     Refusal::OtherCluster { .. } | Refusal::Copy { .. } | Refusal::Replaced(_)
                 )
@@ -127,6 +132,11 @@ pub enum CreatorRefused {
          server is empty nevertheless, add --i-will-lose-data"
     )]
     HasData(String),
+    #[error(
+        "the server of {0} has been started to join the cluster, and may have a copy of the data: \
+         restart it, so that it reports that; if it is empty nevertheless, add --i-will-lose-data"
+    )]
+    MayHaveData(String),
     #[error(
         "{0} already creates the cluster: start its server; if that will never run, add \
          --i-will-lose-data"
@@ -213,6 +223,24 @@ impl Seating<'_> {
         Ok(())
     }
 
+    /// Checks that the voters know that this host's server joins with `ordinal`, so that no later one starts with it.
+    /// `is_undecided` is true while a ballot could still change its seat.
+    pub(super) fn check_joining(&self, ordinal: u32, is_undecided: bool) -> Result<(), NoPeers> {
+        let seat = self.seats.entry_of(self.me);
+        let content = seat
+            .filter(|seat| seat.ordinal == ordinal)
+            .map(|seat| seat.content);
+
+        match content {
+            None | Some(Content::Lost) => Err(NoPeers::SeatChanged(ordinal)),
+            Some(Content::Joining) if !is_undecided => Ok(()),
+            Some(_) if self.policy.has_live_majority() && self.view.may_change => {
+                Err(NoPeers::Agreeing)
+            }
+            Some(_) => Err(NoPeers::NoQuorum),
+        }
+    }
+
     /// Checks that an operator may make this host the creator.
     pub(super) fn check_order(&self, loss: DataLoss, now: Instant) -> Result<(), CreatorRefused> {
         self.answer(Asker::Observer, now)?;
@@ -227,6 +255,9 @@ impl Seating<'_> {
         let own = (self.policy.is_full(&self.me) || facts.server.has_any_data()).then_some(self.me);
         if let Some(holder) = own.or(facts.full_voter).or(facts.unseated_data) {
             return Err(CreatorRefused::HasData(self.name_of(holder)));
+        }
+        if let Some(joiner) = facts.joiner() {
+            return Err(CreatorRefused::MayHaveData(self.name_of(joiner)));
         }
         match facts.pending_creator() {
             Some(creator) if creator != self.me && self.policy.is_live(&creator) => {
@@ -284,11 +315,14 @@ impl Seating<'_> {
         let was_told_to_create = history.is_some_and(StartHistory::was_told_to_create);
         let was_answered = history.is_some_and(StartHistory::has_been_given_peers);
         let is_claimed = bootstrap.claims_data(self.me, cluster_id);
+        let own = self.seats.entry_of(self.me);
+        let is_joining = own.is_some_and(|seat| self.intent.joins_as == Some(seat.ordinal));
 
         let data = match bootstrap.server_report() {
             _ if self.claim(now).is_err() => LocalData::Foreign,
             Some(report) if report.has_state && !is_claimed => LocalData::Foreign,
             Some(report) if report.has_state => LocalData::Present,
+            _ if is_joining && !is_claimed => LocalData::Joining,
             Some(report) if report.unwritten => LocalData::Unwritten,
             Some(_) => LocalData::Absent,
             None if is_claimed => LocalData::Present,

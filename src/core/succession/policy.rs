@@ -286,7 +286,7 @@ impl Policy<'_> {
         match self.seats.entry_of(*id).map(|seat| seat.content) {
             Some(Content::Full) => true,
             Some(Content::Lost) => false,
-            Some(Content::Unknown | Content::Empty) | None => {
+            Some(Content::Unknown | Content::Empty | Content::Joining) | None => {
                 let is_refused = |member| Notes::of(member).refusal.is_some();
                 self.bootstrap.claims_data(*id, self.cluster_id)
                     && !self.membership.members.get(id).is_some_and(is_refused)

@@ -146,10 +146,12 @@ impl Seating<'_> {
         }
     }
 
-    /// An order without consent to a loss lapses if another seat has become full since it was checked.
+    /// An order without consent to a loss lapses if another seat may have got data since it was checked.
     fn is_ordered_to_create(&self, now: Instant) -> bool {
         self.intent.order.is_some_and(|order| {
-            let is_safe = order.loss == DataLoss::Allowed || self.facts(now).full_voter.is_none();
+            let facts = self.facts(now);
+            let may_have_copy = facts.full_voter.or(facts.joiner()).is_some();
+            let is_safe = order.loss == DataLoss::Allowed || !may_have_copy;
             now < order.until && order.replaces == self.seats.creation && is_safe
         })
     }

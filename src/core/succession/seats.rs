@@ -159,13 +159,19 @@ impl Seat {
     }
 
     pub(super) fn has_used_ordinal(&self) -> bool {
-        matches!(self.content, Content::Full | Content::Lost)
+        matches!(
+            self.content,
+            Content::Joining | Content::Full | Content::Lost
+        )
     }
 
     /// Separates the seat from any data that it has, and remembers whose that was.
     fn release_data(&mut self) {
-        if self.has_used_ordinal() {
-            self.former = Some(self.ordinal);
+        match self.content {
+            Content::Full => self.former = Some(self.ordinal),
+            // A seat that still remembers earlier data has not been full since, so that data comes first.
+            Content::Joining | Content::Lost => self.former = self.former.or(Some(self.ordinal)),
+            Content::Unknown | Content::Empty => {}
         }
         self.content = Content::Unknown;
     }
@@ -232,7 +238,7 @@ impl Seats {
             .iter()
             .any(|seat| seat.content == Content::Full);
         for seat in &mut seats.entries {
-            // A server that was joining may have finished its copy without reporting that.
+            // A server that makes plain requests may have finished its copy without reporting that.
             if has_data && seat.content == Content::Empty && !next.voters.contains(&seat.holder) {
                 seat.former.get_or_insert(seat.ordinal);
             }

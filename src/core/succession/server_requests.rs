@@ -58,6 +58,21 @@ impl Succession {
         }
         self.intent.server.presented_at.get_or_insert(now);
         self.intent.server.is_creating = false;
+        self.intent.server.joins_as = None;
+    }
+
+    /// Asks the voters to store that the empty local server starts with this `ordinal`, and succeeds once they have.
+    pub(crate) fn begin_joining(
+        &mut self,
+        ordinal: u32,
+        view: &SuccessionView<'_>,
+        now: Instant,
+    ) -> Result<(), NoPeers> {
+        self.present(None, now);
+        self.intent.server.joins_as = Some(ordinal);
+
+        let seating = self.seating_for_server(view)?;
+        seating.check_joining(ordinal, self.is_undecided())
     }
 
     /// Checks that the presented data may start on this host.

@@ -28,13 +28,10 @@ impl Succession {
         state.peers = seating.describe_seats().unwrap_or_default();
         state.copies = seating.copies();
 
-        let is_undecided = self
-            .consensus()
-            .is_some_and(|consensus| consensus.state().promised.is_some());
         state.going = self
             .intent
             .going
-            .map(|going| (going, seating.check_going(going, is_undecided)));
+            .map(|going| (going, seating.check_going(going, self.is_undecided())));
 
         for voter in policy.holders() {
             if policy.is_full(&voter) {

@@ -47,6 +47,9 @@ pub struct PeersRequest {
     /// True if the server has no data because its last start has written nothing. It then keeps its ordinal.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unwritten: bool,
+    /// True if the empty server now starts to join, with the identity in this request. Its seat is full once it reports data.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub joining: bool,
     /// The absolute path of the server's directory. An empty one is refused if the seat's data was in another.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data_dir: Option<String>,

@@ -3,7 +3,7 @@
 use chronik_core::{
     bootstrap::DataLoss,
     succession::SeatReport,
-    succession::{Asker, CreatorRefused, NoPeers, Peers, RenewalRefused},
+    succession::{Asker, CreatorRefused, NoPeers, Peers, RecordAs, RenewalRefused},
 };
 use tokio::sync::{mpsc, oneshot};
 
@@ -19,7 +19,7 @@ pub(crate) enum PeersRequest {
     },
     CheckReport {
         report: Box<SeatReport>,
-        reply: Reply<(), NoPeers>,
+        reply: Reply<RecordAs, NoPeers>,
     },
     IsReportPending {
         reply: Reply<bool, !>,
@@ -54,17 +54,19 @@ impl PeersLink {
     }
 
     /// Fails if the reported data may not start on this host, or if the server may not create its cluster yet.
+    /// Returns `None` from an embedder's handle, which has no seats.
     pub(crate) async fn check_report(
         &self,
         report: SeatReport,
-    ) -> Result<(), HandleError<NoPeers>> {
+    ) -> Result<Option<RecordAs>, HandleError<NoPeers>> {
         if self.0.is_none() {
-            return Ok(());
+            return Ok(None);
         }
 
         let report = Box::new(report);
         self.send(|reply| PeersRequest::CheckReport { report, reply })
             .await
+            .map(Some)
     }
 
     /// Returns true if the voters are about to agree that this host's seat is full.

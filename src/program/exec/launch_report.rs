@@ -56,7 +56,7 @@ pub(super) fn of(server: &LocalServer, decision: &Decision) -> Option<LaunchRepo
 /// Repeats `report` until the agent orders a restart, and returns its purpose.
 pub(super) async fn watch(
     report: Option<LaunchReport>,
-    seats: Option<Box<SeatWatch>>,
+    seats: Option<&mut SeatWatch>,
     server: &LocalServer,
     api: &ApiFlags,
 ) -> String {
@@ -92,7 +92,7 @@ async fn advance_counter(server: &LocalServer, counter: watch::Sender<Option<u64
 
 async fn repeat(
     mut report: LaunchReport,
-    seats: Option<Box<SeatWatch>>,
+    mut seats: Option<&mut SeatWatch>,
     counter: watch::Receiver<Option<u64>>,
     server: &LocalServer,
     api: &ApiFlags,
@@ -101,10 +101,11 @@ async fn repeat(
     loop {
         report.counter = *counter.borrow();
         report.is_copy_unconfirmed = server.dirs.dir.join(FIRST_COPY_FILE).exists();
-        if let Some(seats) = &seats
+        if let Some(seats) = &mut seats
             && let Ok(client) = api.client()
         {
             let client = client.with_keep_alive(&keep_alive);
+            Box::pin(seats.report_first_data(server, &client)).await;
             report.has_new_command = Box::pin(seats.has_new_command(server, &client)).await;
         }
         if let Some(instruction) = send(api, &keep_alive, &report).await

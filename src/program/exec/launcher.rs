@@ -856,7 +856,13 @@ impl<'a> Launcher<'a, '_, '_> {
             ..self.supervision(server, verdict, &last_decision)?
         };
         if let Some(answer) = round.seat.take() {
-            let watch = SeatWatch::new(server, last_decision.values, prepared.node, answer);
+            let watch = SeatWatch::new(
+                server,
+                last_decision.values,
+                prepared.node,
+                answer,
+                starting.has_state,
+            );
             supervised.seats = Some(Box::new(watch));
             supervised.launch.get_or_insert_with(|| LaunchReport {
                 id: rand::random(),

@@ -1,4 +1,4 @@
-//! Notices when the seats would give a running server another command, or when its agent has forgotten its seat.
+//! Keeps a running server and its seat in step: reports its data, and notices when the seats would change its command.
 
 use chronik_servers::launch::template::{Syntax, TemplateRenderer};
 use serde_json::Value;
@@ -18,10 +18,18 @@ pub(super) struct SeatWatch {
     /// The response of `/v1/peers`.
     answer: Value,
     templates: Vec<(Syntax, String)>,
+    /// True once the agent has accepted a report of the server's data.
+    has_reported: bool,
 }
 
 impl SeatWatch {
-    pub(super) fn new(server: &LocalServer, values: Value, node: Value, answer: Value) -> Self {
+    pub(super) fn new(
+        server: &LocalServer,
+        values: Value,
+        node: Value,
+        answer: Value,
+        has_data: bool,
+    ) -> Self {
         let mut templates = server
             .configuration
             .templates_of_each_start(&server.command);
@@ -31,6 +39,14 @@ impl SeatWatch {
             node,
             answer,
             templates,
+            has_reported: has_data,
+        }
+    }
+
+    /// Makes the seat of a server that has started empty full, once its directory has data.
+    pub(super) async fn report_first_data(&mut self, server: &LocalServer, client: &Client) {
+        if !self.has_reported {
+            self.has_reported = self.present_data(server, client).await;
         }
     }
 
@@ -38,6 +54,7 @@ impl SeatWatch {
     pub(super) async fn has_new_command(&self, server: &LocalServer, client: &Client) -> bool {
         let answer = match client.get_json("/v1/peers?look=true").await {
             Ok(answer) => answer,
+            // An agent without a seat may have lost its state.
             Err(ClientError::Refused { status: 503, .. }) => {
                 Box::pin(self.present_data(server, client)).await;
                 return false;
@@ -55,21 +72,21 @@ impl SeatWatch {
         then != now && is_new_command(&self.render(server, &then), &self.render(server, &now))
     }
 
-    /// Reports the data again, because an agent without a seat may have lost its state.
-    async fn present_data(&self, server: &LocalServer, client: &Client) {
+    /// Reports the data, if there is any, and returns true if the agent has accepted that.
+    async fn present_data(&self, server: &LocalServer, client: &Client) -> bool {
         let data = SeatData {
             dir: &server.dirs.dir,
             identity: seat::identity(&self.answer),
         };
 
-        if let Ok(found) = server.data.inspect()
-            && found.has_state
-        {
-            let begun = false;
-            Decision::request_once(client, &found, Some(data), begun)
-                .await
-                .ok();
-        }
+        let Some(found) = server.data.inspect().ok().filter(|found| found.has_state) else {
+            return false;
+        };
+
+        let begun = false;
+        Decision::request_once(client, &found, Some(data), begun)
+            .await
+            .is_ok()
     }
 
     fn render(&self, server: &LocalServer, answer: &Value) -> Vec<Option<String>> {

@@ -46,7 +46,9 @@ use super::{
     tls::{ServerTls, has_started_badly},
     unsupervised_run,
 };
-use crate::cli::{api_flags::ApiFlags, client::KeepAlive, output::Output};
+use crate::cli::{
+    api_flags::ApiFlags, client::KeepAlive, output::Output, this_program::this_program,
+};
 
 const FORWARDED: [Signal; 6] = [
     Signal::TERM,
@@ -184,7 +186,7 @@ impl Server {
             tls,
             recorder,
             launch,
-            seats,
+            mut seats,
             ..
         } = supervised;
         // In a bad start, etcd comes up without serving the plain clients that `--tls-allow-plain` admits.
@@ -213,11 +215,18 @@ impl Server {
                 never = renewal => never,
                 stop_timeout = objection => RestartCause::Objection(stop_timeout),
                 job = space::watch(&server, api) => RestartCause::Defragmentation(job),
-                purpose = Box::pin(launch_report::watch(launch, seats, &server, api)) => RestartCause::Turn(purpose),
+                purpose = Box::pin(launch_report::watch(launch, seats.as_deref_mut(), &server, api)) => RestartCause::Turn(purpose),
             }
         };
 
         let outcome = self.during(watching).await;
+        // The server may have written its first data just before it ended.
+        if matches!(outcome, Err(Interruption::Exited(_)))
+            && let Some(seats) = &mut seats
+            && let Ok(client) = api.client()
+        {
+            Box::pin(seats.report_first_data(&server, &client)).await;
+        }
         match outcome {
             Ok(cause) => self.restart(cause, &server, bad_starts, api, output).await,
             Err(Interruption::Exited(status)) => status,
@@ -524,12 +533,6 @@ fn exec_again(variables: &[(&str, String)], output: &mut Output<'_>) -> io::Erro
     )
     .ok();
     exec(this_program())
-}
-
-fn this_program() -> Command {
-    // After an upgrade has replaced the file, only the link still leads to it.
-    let path = std::env::current_exe().ok().filter(|path| path.exists());
-    Command::new(path.unwrap_or_else(|| "/proc/self/exe".into()))
 }
 
 fn send_signal(child: &Child, signal: Signal) {

@@ -69,6 +69,12 @@ fn describe(problem: &DataProblem) -> Problem {
             let message = format!("no seat has data, but the server of {host} has");
             Problem::new(Code::CopiesMissing, Some(host), message).with_fix("keep that data; its host gets a seat by itself if it runs with --bootstrap-expect")
         }
+        DataProblem::UnreportedCopy(host) => {
+            let message = format!("no server has reported the cluster's data, but that on {host} was joining, and may have a copy");
+            Problem::new(Code::NoCopy, Some(host), message)
+                .with_fix(format!("restart the server on {host}, so that it reports whether it has data"))
+                .leading()
+        }
         DataProblem::AllLost => {
             let message = "no server has the cluster's data any more";
             Problem::new(Code::NoCopy, None, message).with_fix(

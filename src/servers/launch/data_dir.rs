@@ -490,6 +490,18 @@ fn advance_start_counter(dir: &Path) -> io::Result<u64> {
     Ok(number)
 }
 
+/// Returns whether the server has data in `dir`, or `None` if `start` is no longer the last start recorded there.
+///
+/// # Errors
+/// Fails if the directory cannot be read.
+pub fn has_data_since(dir: &Path, start: u64) -> io::Result<Option<bool>> {
+    let (last_start, _) = read_start_counter(dir)?;
+    if last_start != Some(start) {
+        return Ok(None);
+    }
+    has_data(dir, &[]).map(Some)
+}
+
 /// Reads the start counter and the directory modification stamp that was recorded at the last start.
 fn read_start_counter(dir: &Path) -> io::Result<(Option<u64>, Option<String>)> {
     let text = read_or_empty(&dir.join(START_COUNTER_FILE))?;

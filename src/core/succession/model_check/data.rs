@@ -1,7 +1,7 @@
 //! Model check of the shipped rules for the seats' data, with servers that follow the manual's recipe.
 //!
 //! Servers crash and lose their disks, hosts are terminated, a volume moves, and any voter may be replaced, even one that
-//! runs. An operator names a creator whenever the command would be accepted and no data exists. Gossip is as late as it
+//! runs. An operator names a creator whenever the command would be accepted and no data exists outside the seats. Gossip is as late as it
 //! can be: no report spreads, and the first host may act on old seats. A ballot is one step, because the parent module
 //! shows that only one value is chosen.
 
@@ -29,6 +29,8 @@ enum Violation {
     OrdinalReused,
     /// Data starts with another ordinal, although no later data has filled its seat.
     OrdinalLost,
+    /// The seat of a server that has joined is full before that server has had data.
+    FalseCopy,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,6 +43,12 @@ enum Mutant {
     KeepsLostOrdinal,
     /// A seat forgets the data that leaves it.
     ForgetsFormerData,
+    /// An empty server joins before its seat says so.
+    JoinsWithoutBallot,
+    /// An operator may name a creator beside a server that has joined, but has not reported data.
+    IgnoresJoiner,
+    /// A seat is full from the start of its empty server.
+    TakesStartForData,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
@@ -49,6 +57,8 @@ enum Phase {
     Idle,
     ToldToCreate,
     ReadyToCreate,
+    ToldToJoin,
+    Copying,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -72,8 +82,9 @@ struct World {
     /// The seats that the first host knows while it is cut off.
     old_view: Option<Seats>,
     hosts: [Host; HOSTS],
-    /// The highest ordinal under which each seat has had data.
+    /// The highest ordinal under which each seat has had data, and the highest under which it has been full.
     last_data: [u32; 3],
+    last_full: [u32; 3],
     clusters: u8,
     faults: u8,
     violation: Option<Violation>,
@@ -91,6 +102,7 @@ impl World {
             old_view: None,
             hosts: [Host::default(); HOSTS],
             last_data: [0; 3],
+            last_full: [0; 3],
             clusters: 0,
             faults: 0,
             violation: None,
@@ -221,7 +233,15 @@ impl World {
             .iter()
             .any(|host| host.phase == Phase::ReadyToCreate);
         let is_replaced_creator = is_creating && self.chosen.entry_of(id(SUCCESSOR)).is_some();
-        if !is_any_full && !is_replaced_creator && self.disks().next().is_none() {
+        let has_joiner = self.facts(1).joiner().is_some() && mutant != Some(Mutant::IgnoresJoiner);
+        let has_unknown_data = (0..HOSTS).any(|host| {
+            let seat = self.chosen.entry_of(id(host));
+            let is_joining = seat.is_some_and(|seat| seat.content == Content::Joining);
+            let may_copy =
+                self.hosts[host].disk.is_some() || self.hosts[host].phase == Phase::Copying;
+            may_copy && !is_joining
+        });
+        if !is_any_full && !is_replaced_creator && !has_joiner && !has_unknown_data {
             let ordered = self.with(|world| world.hosts[1].server = LocalServer::default());
             next.extend(ordered.hold_ballot(1, true, mutant));
         }
@@ -253,6 +273,16 @@ impl World {
                 next.clusters += 1;
                 next.hosts[host].phase = Phase::Idle;
             }
+            Phase::ToldToJoin => match view.entry_of(id(host)).map(|seat| seat.content) {
+                Some(Content::Joining) => next.hosts[host].phase = Phase::Copying,
+                Some(Content::Full) => next.violation = Some(Violation::FalseCopy),
+                None | Some(Content::Lost) => next.hosts[host].phase = Phase::Idle,
+                Some(_) if mutant == Some(Mutant::JoinsWithoutBallot) => {
+                    next.hosts[host].phase = Phase::Copying
+                }
+                Some(_) => {}
+            },
+            Phase::Copying => next.copy(host),
         }
         next
     }
@@ -271,7 +301,7 @@ impl World {
         };
         let (ordinal, last_data) = (entry.ordinal, self.last_data[seat as usize - 1]);
         if let Some(disk) = self.hosts[host].disk {
-            let is_latest = self.last_data[disk.seat as usize - 1] == disk.ordinal;
+            let is_latest = self.last_full[disk.seat as usize - 1] == disk.ordinal;
             if self.claim(host).is_none() && is_latest && ordinal != disk.ordinal {
                 self.violation = Some(Violation::OrdinalLost);
             }
@@ -283,9 +313,9 @@ impl World {
                 self.hosts[host].server.was_told_to_create = true;
                 self.hosts[host].phase = Phase::ToldToCreate;
             }
-            Verdict::Join => self.join(host, ordinal == last_data),
+            Verdict::Join => self.join(host, ordinal == last_data, mutant),
             Verdict::Renumber if mutant == Some(Mutant::KeepsLostOrdinal) => {
-                self.join(host, ordinal == last_data)
+                self.join(host, ordinal == last_data, mutant)
             }
             Verdict::Apply
             | Verdict::Renumber
@@ -296,24 +326,31 @@ impl World {
         }
     }
 
-    /// A launcher's start counts as data, and waits until the seat is full.
-    fn join(&mut self, host: usize, is_ordinal_used: bool) {
-        let Some(donor) = self.disks().next().filter(|_disk| !self.is_cut_off(host)) else {
+    /// Has a launcher announce the start of the empty server of `host`.
+    fn join(&mut self, host: usize, is_ordinal_used: bool, mutant: Option<Mutant>) {
+        if self.is_cut_off(host) {
             return;
-        };
+        }
         if is_ordinal_used {
             self.violation = Some(Violation::OrdinalReused);
         }
 
+        let own = &mut self.hosts[host];
+        own.phase = Phase::ToldToJoin;
+        own.server.was_told_to_create = false;
+        own.server.data = match mutant {
+            Some(Mutant::TakesStartForData) => LocalData::Present,
+            Some(_) | None => LocalData::Joining,
+        };
+    }
+
+    /// Gives the server of `host` its data once a peer has any. It reports that in a later step.
+    fn copy(&mut self, host: usize) {
+        let Some(donor) = self.disks().next().filter(|_disk| !self.is_cut_off(host)) else {
+            return;
+        };
         self.write(host, donor.cluster);
-        let server = &mut self.hosts[host].server;
-        server.was_told_to_create = false;
-        server.has_run = true;
-        server.data = LocalData::Present;
-        if let Some(seat) = self.chosen.entry_mut(id(host)) {
-            seat.content = Content::Full;
-            seat.former = None;
-        }
+        self.hosts[host].phase = Phase::Idle;
     }
 
     /// Returns the ordinal that the data of `host` takes back.
@@ -361,7 +398,15 @@ impl World {
         let mut seats = seen.clone();
         facts.change_own_seat(&mut seats, requests);
         seats.creation = facts.next_creation(&seats);
-        Some(self.with(|world| world.chosen = seats))
+
+        let mut next = self.clone();
+        for (last_full, seat) in next.last_full.iter_mut().zip(&seats.entries) {
+            if seat.content == Content::Full {
+                *last_full = seat.ordinal.max(*last_full);
+            }
+        }
+        next.chosen = seats;
+        Some(next)
     }
 
     /// Lets the successor take the seat of `voter`.
@@ -394,7 +439,7 @@ impl World {
     /// Returns true if the cluster forms, or forms again on every seat, once the faults end and all servers keep asking.
     fn recovers(&self) -> bool {
         let mut world = self.with(|world| world.old_view = None);
-        for _ in 0..8 {
+        for _ in 0..12 {
             for host in 0..HOSTS {
                 if !world.hosts[host].is_terminated {
                     world = world.follow_recipe(host, None);
@@ -458,6 +503,9 @@ fn check_catches_each_injected_bug() {
         (Mutant::TakesSilenceForEmpty, Violation::TwoClusters),
         (Mutant::KeepsLostOrdinal, Violation::OrdinalReused),
         (Mutant::ForgetsFormerData, Violation::OrdinalLost),
+        (Mutant::JoinsWithoutBallot, Violation::OrdinalReused),
+        (Mutant::IgnoresJoiner, Violation::TwoClusters),
+        (Mutant::TakesStartForData, Violation::FalseCopy),
     ] {
         let is_caught = search(Some(mutant), |world| world.violation == Some(violation));
         assert!(is_caught, "{mutant:?}");

@@ -15,7 +15,7 @@ use chronik_core::{
     bootstrap::{ClusterId, Decision, ServerId, ServerReport, Status},
     node::Epoch,
     succession::SeatReport,
-    succession::{DataIdentity, digest},
+    succession::{DataIdentity, RecordAs, digest},
 };
 use chronik_servers::{ClusterMatch, Identity};
 use last_report::LastReport;
@@ -234,7 +234,9 @@ pub(super) async fn record_report(
             identity: origin.identity,
             is_start: request.begun,
         };
-        seat_requests::check_report(api, seat_report).await?;
+        if seat_requests::check_report(api, seat_report).await? == Some(RecordAs::Report) {
+            request.begun = false;
+        }
         if let Some(dir) = origin.data_dir
             && (report.has_state || request.begun)
         {

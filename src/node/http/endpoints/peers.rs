@@ -81,13 +81,19 @@ pub(crate) async fn post(
             ));
         }
     };
+    if request.joining && (request.has_state || identity.is_none()) {
+        return Err(Problem::bad_request(
+            "`joining` is for an empty server that has its answer: send it with `\"has_state\":false`, `cluster_id` and `ordinal`",
+        ));
+    }
+
     let report = ServerRequest {
         server_id: ServerRequest::unnamed(),
         has_state: request.has_state,
         cluster_id: None,
         group: None,
         once: true,
-        begun: false,
+        begun: request.joining,
         starts: None,
         unwritten: request.unwritten && !request.has_state,
     };

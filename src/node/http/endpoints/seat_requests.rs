@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use axum::http::StatusCode;
-use chronik_core::succession::{Asker, NoPeers, Peers, Refusal, SeatReport};
+use chronik_core::succession::{Asker, NoPeers, Peers, RecordAs, Refusal, SeatReport};
 use tokio::time::{sleep, timeout};
 
 use super::bootstrap::to_api_bootstrap;
@@ -17,7 +17,10 @@ const BALLOT_WAIT: Duration = Duration::from_secs(3);
 pub(super) const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Fails if the reported data may not start on this host, or if the server may not create its cluster.
-pub(super) async fn check_report(api: &Api, report: SeatReport) -> Result<(), Problem> {
+pub(super) async fn check_report(
+    api: &Api,
+    report: SeatReport,
+) -> Result<Option<RecordAs>, Problem> {
     after_ballot(api, || api.handle.peers.check_report(report.clone())).await
 }
 

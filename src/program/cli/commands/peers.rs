@@ -1,5 +1,7 @@
 //! Implements `peers`, which waits for this host's seat, and keeps the data's identity in the server's directory.
 
+mod data_watch;
+
 use std::{
     io,
     num::NonZeroU16,
@@ -12,6 +14,7 @@ use chronik_node::api::peers::{Peers, PeersRequest};
 use chronik_servers::launch::{data_dir::DataDir, seat_file};
 use clap::Args;
 
+use self::data_watch::report_of_data;
 use crate::cli::{
     api_flags::ApiFlags,
     client::{Client, ClientError},
@@ -32,14 +35,9 @@ pub(crate) struct PeersArgs {
     at: ApiFlags,
     /// The server's existing data directory, in which any file or subdirectory counts as data [default: only look]
     ///
-    /// The cluster id and the ordinal are kept there, in `.chronik-seat.json`. Without this flag, the agent records nothing, and no server may start on the answer.
+    /// The cluster id and the ordinal are kept there, in `.chronik-seat.json`. For a server that joins, the command leaves a process behind, which reports the data once the directory has some. Without this flag, the agent records nothing, and no server may start on the answer.
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// Do not count a joining server as a copy of the data yet; run the command again once it is one
-    ///
-    /// Keep an incomplete copy outside the directory, because the next run would report it.
-    #[arg(long, requires = "data_dir")]
-    report_later: bool,
     /// Print the peers as HOST:PORT,… instead of JSON
     #[arg(long)]
     port: Option<NonZeroU16>,
@@ -55,6 +53,13 @@ struct Answer {
 }
 
 pub(crate) async fn run(args: &PeersArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
+    if let Some(dir) = &args.data_dir
+        && let Some(start) = data_watch::start_to_watch()
+    {
+        data_watch::report_first_data(&args.at, dir, start).await?;
+        return Ok(Outcome::Done);
+    }
+
     let client = args.at.client()?;
     let mut waiting = WaitProgress::new(args.timeout, output);
 
@@ -71,11 +76,7 @@ pub(crate) async fn run(args: &PeersArgs, output: &mut Output<'_>) -> Result<Out
         has_unidentified_data,
     } = loop {
         let answer = match &args.data_dir {
-            Some(dir) => {
-                waiting
-                    .report_during(take_seat(&client, dir, args.report_later))
-                    .await
-            }
+            Some(dir) => waiting.report_during(take_seat(&client, dir)).await,
             None => waiting.report_during(look(&client)).await,
         };
         match answer {
@@ -133,7 +134,7 @@ async fn look(client: &Client) -> Result<Answer, CliError> {
 }
 
 /// Reports what is in `dir` now, because its volume may be mounted at any time, and prepares the server's start.
-async fn take_seat(client: &Client, dir: &Path, report_later: bool) -> Result<Answer, CliError> {
+async fn take_seat(client: &Client, dir: &Path) -> Result<Answer, CliError> {
     let data = DataDir::generic(None, dir, &[], SERVER_NAME)?;
     let found = data.inspect()?;
     let request = if found.has_state {
@@ -154,24 +155,24 @@ async fn take_seat(client: &Client, dir: &Path, report_later: bool) -> Result<An
     seat_file::write(dir, identity)?;
 
     // The server may write at any time from here on. The recorded start lets the next run see whether it has.
-    if !found.has_state && (peers.create || !report_later) {
-        data.record_start()?;
-        let _: Peers = client
-            .post_slow("/v1/peers", &report_of_data(dir, Some(identity)))
-            .await?;
+    if !found.has_state {
+        let start = data.record_start()?.starts;
+        // The creator's seat must be full before any data exists.
+        let report = PeersRequest {
+            has_state: peers.create,
+            joining: !peers.create,
+            ..report_of_data(dir, Some(identity))
+        };
+        let _: Peers = client.post_slow("/v1/peers", &report).await?;
+
+        if let Some(start) = start
+            && report.joining
+        {
+            data_watch::spawn(start)?;
+        }
     }
     Ok(Answer {
         peers,
         has_unidentified_data: request.has_state && request.ordinal.is_none(),
     })
-}
-
-fn report_of_data(dir: &Path, identity: Option<DataIdentity>) -> PeersRequest {
-    PeersRequest {
-        has_state: true,
-        cluster_id: identity.map(|identity| identity.cluster_id),
-        ordinal: identity.map(|identity| identity.ordinal),
-        unwritten: false,
-        data_dir: seat_file::name_of_dir(dir),
-    }
 }

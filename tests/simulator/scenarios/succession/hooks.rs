@@ -312,7 +312,7 @@ impl Refresh {
         }
     }
 
-    /// Follows `chronik-agent peers --report-later`.
+    /// Follows `chronik-agent peers`, with a directory that has data once the copy is complete.
     fn advance_server(&mut self, index: HostIndex) {
         let now = self.now();
         let host = *self.host(index);

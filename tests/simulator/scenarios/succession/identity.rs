@@ -3,7 +3,7 @@
 use chronik_core::{
     membership::ReservedTag,
     succession::SeatReport,
-    succession::{Asker, DataIdentity, DataProblem, NoPeers, Peers, Refusal},
+    succession::{Asker, CreatorRefused, DataIdentity, DataProblem, NoPeers, Peers, Refusal},
 };
 
 use super::{
@@ -300,6 +300,123 @@ fn servers_that_are_all_empty_wait_and_keep_their_ordinals() {
             place(before)
         );
     }
+}
+
+/// The volumes have only failed to mount, and each server starts before the next has said that it is empty.
+#[test]
+fn servers_that_start_empty_in_turn_do_not_replace_their_data() {
+    let mut group = with_data(default_group(0));
+    let before = FOUNDERS.map(|host| look(&mut group, host).unwrap());
+
+    let has_joined = FOUNDERS.map(|host| join(&mut group, host).is_ok());
+
+    assert_eq!(has_joined, [true, true, false]);
+    for (host, before) in FOUNDERS.into_iter().zip(&before) {
+        assert_eq!(
+            place(&start(&mut group, host, Some(before)).unwrap()),
+            place(before)
+        );
+    }
+}
+
+#[test]
+fn joiner_that_loses_its_disk_unreported_does_not_reuse_its_ordinal_or_displace_earlier_data() {
+    let host = FOUNDERS[0];
+    let mut group = with_data(default_group(0));
+    let before = look(&mut group, host).unwrap();
+    let first = join(&mut group, host).unwrap();
+    group.power_off(&[host]);
+    group.power_on(host);
+
+    let second = join(&mut group, host).unwrap();
+
+    assert_eq!([first.ordinal, second.ordinal], [4, 5]);
+    assert_eq!(
+        place(&start(&mut group, host, Some(&before)).unwrap()),
+        place(&before)
+    );
+}
+
+#[test]
+fn no_cluster_is_created_beside_a_joiner_until_that_says_that_it_is_empty() {
+    let [joiner, others @ ..] = FOUNDERS;
+    let mut group = with_data(default_group(0));
+    join(&mut group, joiner).unwrap();
+    for host in others {
+        ask_once(&mut group, host, None).ok();
+    }
+    group.run_for(10 * SECOND);
+
+    assert!(matches!(
+        data_problem(&group, others[0]),
+        Some(DataProblem::UnreportedCopy(_))
+    ));
+    assert!(matches!(
+        order_creation(&mut group, others[0]),
+        Err(CreatorRefused::MayHaveData(_))
+    ));
+
+    start(&mut group, joiner, None).unwrap_err();
+    assert_eq!(data_problem(&group, others[0]), Some(DataProblem::AllLost));
+    assert_eq!(order_creation(&mut group, others[0]), Ok(()));
+}
+
+/// All agents are new, and a host without data has got one of their seats. The holders speak before or after the host that waits.
+#[test]
+fn data_from_before_the_agents_takes_the_seat_of_a_host_without_any() {
+    for waits_first in [false, true] {
+        let [first, second, spare] = FOUNDERS;
+        let mut group = default_group(0);
+        let waiting = group.launch(1)[0];
+        let mut hosts = [first, second, waiting];
+        if waits_first {
+            hosts.reverse();
+        }
+
+        for host in hosts {
+            group.run_for(20 * SECOND);
+            report(&mut group, host, Data::Present);
+        }
+        group.run_for(30 * SECOND);
+
+        for host in hosts {
+            let answer = look(&mut group, host).unwrap();
+            assert!(answer.peers.iter().all(|peer| peer.has_data), "{answer:?}");
+        }
+        assert_eq!(look(&mut group, spare), Err(NoPeers::NoSeat(3)));
+    }
+}
+
+#[test]
+fn stray_files_do_not_take_the_seat_of_a_joiner() {
+    let joiner = FOUNDERS[0];
+    let mut group = with_data(default_group(0));
+    let answer = join(&mut group, joiner).unwrap();
+    let stray = group.launch(1)[0];
+    group.run_for(10 * SECOND);
+
+    report(&mut group, stray, Data::Present);
+    group.run_for(30 * SECOND);
+
+    assert_eq!(place(&look(&mut group, joiner).unwrap()), place(&answer));
+}
+
+/// Starts an empty server, as a launcher does.
+fn join(group: &mut Group, host: HostIndex) -> Result<Peers, NoPeers> {
+    let answer = start(group, host, None)?;
+    let report = SeatReport {
+        report: server_report(group, host, Data::Absent),
+        identity: Some(DataIdentity {
+            cluster_id: answer.cluster_id,
+            ordinal: answer.ordinal,
+        }),
+        is_start: true,
+    };
+
+    assert_eq!(send(group, host, report.clone()), Err(NoPeers::Agreeing));
+    group.run_for(6 * SECOND);
+    send(group, host, report)?;
+    Ok(answer)
 }
 
 fn place(peers: &Peers) -> (u32, u32) {

@@ -41,8 +41,6 @@ enum Recipe {
     Plain,
     /// `chronik-agent peers --data-dir`.
     Command,
-    /// The same with `--report-later`.
-    CommandReportingLater,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -55,7 +53,7 @@ struct Place {
 enum Phase {
     #[default]
     Starting,
-    /// It has an answer, and reports data before it goes on.
+    /// It has an answer, and reports its start before it goes on. The flag is true for the creator.
     Reporting(Place, bool),
     Creating(Place),
     Joining(Place),
@@ -90,11 +88,7 @@ struct Run {
 impl Run {
     fn new(seed: u64) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
-        let recipes = [
-            Recipe::Plain,
-            Recipe::Command,
-            Recipe::CommandReportingLater,
-        ];
+        let recipes = [Recipe::Plain, Recipe::Command, Recipe::Command];
         let mut run = Self {
             seed,
             recipe: *recipes.choose(&mut rng).unwrap(),
@@ -274,7 +268,7 @@ impl Run {
             self.fail("an operator is needed although no data has been lost");
         }
 
-        // A server that waits to join has not said that it is empty, or is counted as a copy since its start.
+        // A server that waits to join has not said that it is empty.
         let hosts = self.group.cluster.hosts.clone();
         for host in &hosts {
             let report = self.report(*host, Data::Absent, None);
@@ -327,6 +321,15 @@ impl Run {
             let is_known = self.servers[&host].phase == Phase::Running
                 && self.group.cluster.hosts.iter().any(is_known_to);
             self.server(host).is_known |= is_known;
+
+            let server = self.servers[&host];
+            let is_joining =
+                matches!(server.phase, Phase::Joining(_)) && self.recipe != Recipe::Plain;
+            let own_id = self.group.cluster.world.id(host);
+            let roster = self.group.cluster.world.machine(host).roster();
+            if is_joining && roster.list.full.contains(&own_id) {
+                self.fail(&format!("{host} counts as a copy before it has data"));
+            }
 
             let is_advised = matches!(
                 data_problem(&self.group, host),
@@ -419,11 +422,17 @@ impl Run {
     }
 
     fn report_start(&mut self, host: HostIndex, place: Place, creates: bool) -> Phase {
-        // The ballot may succeed even if the server never learns of that.
-        self.fill(place);
-
-        let report = self.report(host, Data::Present, Some(place));
-        let has_cluster = report.report.cluster_id.is_some();
+        let report = if creates {
+            // The ballot may succeed even if the server never learns of that.
+            self.fill(place);
+            self.report(host, Data::Present, Some(place))
+        } else {
+            SeatReport {
+                is_start: true,
+                ..self.report(host, Data::Absent, Some(place))
+            }
+        };
+        let has_cluster = self.group.cluster_id_on(host).is_some();
         match send(&mut self.group, host, report) {
             Ok(()) if has_cluster && creates => Phase::Creating(place),
             Ok(()) if has_cluster => Phase::Joining(place),
