@@ -273,6 +273,38 @@ def test_galera_admits_no_server_without_its_certificate(deploy):
     assert not successor.path("/var/lib/galera/data/test").exists()
 
 
+@pytest.mark.nightly
+def test_galera_state_transfer_needs_the_certificate(deploy, record_property):
+    deployment = deploy("galera")
+    creator = deployment.form()
+    outsider = deployment.cluster.add_host()
+    _, cert, key = deployment.cluster.certificate("galera")
+
+    # The donors cannot connect, so the successor keeps its ports open.
+    deployment.terminate(creator)
+    successor = deployment.launch()
+    successor.drop(f"ip saddr != {outsider.ip} tcp dport {{ 4444, 4568 }}")
+    deployment.hand_over(creator, successor.start())
+
+    def wait_for_port(port):
+        eventually(lambda: bool(successor.check(f"ss -Hltn sport = :{port}")))
+
+    wait_for_port(4444)
+    module = f"rsync://{successor.ip}:4444/rsync_sst/"
+    assert not outsider.run(f"rsync /etc/hosts {module}", 20).ok, "another host can write to the data directory"
+    assert not outsider.run(f"rsync {module}", 20).ok, "another host can read the data directory"
+    for port in (4444, 4568):
+        for flags, alert in (("", "certificate required"), (f"-cert {cert} -key {key}", "unknown ca")):
+            wait_for_port(port)
+            handshake = outsider.run(f"sleep 2 | openssl s_client -connect {successor.ip}:{port} {flags}")
+            assert alert in handshake.text, handshake.text
+
+    outsider.destroy()
+    successor.check("nft delete table ip faults")
+    deployment.settle()
+    record_property("writes", deployment.writer.verify())
+
+
 def test_galera_restarts_only_from_the_newest_data(deploy, record_property):
     deployment = deploy("galera")
     deployment.form()
