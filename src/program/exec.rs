@@ -55,6 +55,12 @@ const NO_DATA_DIR: ExecError = ExecError::Usage(
     "exec does not start this server without knowing its data directory: name it with --attest DIR",
 );
 
+/// The error for a command that could be told to bootstrap again after its server has lost its data.
+const DECISION_NEEDS_DATA_DIR: ExecError = ExecError::Usage(
+    "`decision` needs the server's data directory, so that a lost disk is not initialised again: \
+     name it with --attest DIR",
+);
+
 /// The flags of `exec`.
 #[derive(Debug, Args)]
 pub(crate) struct ExecArgs {
@@ -161,7 +167,9 @@ async fn wait_for_launch(args: &ExecArgs, output: &mut Output<'_>) -> Result<End
     let client = args.at.client()?;
     let mut waiting = WaitProgress::new(args.timeout, output);
 
-    let seat_variables = SeatVariables::used_by(&args.configuration, &args.command);
+    let variables = args.configuration.template_variables(&args.command);
+    let seat_variables = SeatVariables::among(&variables);
+    let may_bootstrap = args.what == Condition::Bootstrap && variables.contains("decision");
 
     let end = match &dir {
         Some(dir) => {
@@ -187,6 +195,7 @@ async fn wait_for_launch(args: &ExecArgs, output: &mut Output<'_>) -> Result<End
             };
             Box::pin(launcher.run()).await
         }
+        None if may_bootstrap => return Err(DECISION_NEEDS_DATA_DIR.into()),
         None if seat_variables.is_empty() => {
             start_without_data_dir(&client, args, &mut waiting).await
         }

@@ -243,9 +243,9 @@ fn reset_reports_what_was_discarded() {
 /// Without `--attest DIR`, `exec` cannot see whether the server has data. It warns, but starts the server, here an
 /// `echo` of the decision. The agent records that start, so a later report without data counts as a loss.
 #[test]
-fn exec_without_data_directory_warns_and_records_the_start() {
+fn exec_without_data_directory_passes_no_decision_to_bootstrap() {
     let agent = start_alone(&[]);
-    let exec_waiting_for = |condition: &str| {
+    let exec_waiting_for = |condition: &str, argument: &str| {
         run([
             "exec",
             &agent.http_flag(),
@@ -254,13 +254,17 @@ fn exec_without_data_directory_warns_and_records_the_start() {
             condition,
             "--",
             "echo",
-            "{{ decision }}",
+            argument,
         ])
     };
 
-    let first = exec_waiting_for("bootstrap");
+    let refused = exec_waiting_for("bootstrap", "{{ decision }}");
+    assert_eq!(refused.code, EXIT_USAGE, "{refused:?}");
+    assert!(refused.stderr.contains("`decision` needs"), "{refused:?}");
 
-    assert_eq!(first.stdout, "bootstrap\n", "{first:?}");
+    let first = exec_waiting_for("bootstrap", "{{ me.ordinal }}");
+
+    assert_eq!(first.stdout, "1\n", "{first:?}");
     assert!(
         first.stderr.contains("may be initialised again"),
         "{first:?}"
@@ -268,7 +272,7 @@ fn exec_without_data_directory_warns_and_records_the_start() {
 
     let established = run(["bootstrap", "complete", &agent.http_flag()]);
     assert_eq!(established.code, 0, "{established:?}");
-    let second = exec_waiting_for("established");
+    let second = exec_waiting_for("established", "{{ decision }}");
 
     assert_eq!(second.stdout, "resume\n", "{second:?}");
 
@@ -290,7 +294,7 @@ fn exec_without_data_directory_is_refused_if_the_agent_manages_a_server() {
         "bootstrap",
         "--",
         "echo",
-        "{{ decision }}",
+        "{{ me.ordinal }}",
     ]);
 
     assert_eq!(refused.code, EXIT_USAGE, "{refused:?}");

@@ -1,13 +1,12 @@
 //! Gets this host's seat, for a command whose templates use it.
 
-use std::{collections::BTreeSet, ffi::OsString};
+use std::collections::BTreeSet;
 
 use chronik_core::succession::DataIdentity;
 use chronik_servers::launch::error::ExecError;
 use serde::Deserialize as _;
 use serde_json::Value;
 
-use super::server_config::ServerConfigArgs;
 use crate::cli::{
     client::{Client, ClientError},
     error::CliError,
@@ -28,9 +27,8 @@ const CREATE_NEEDS_DATA_DIR: ExecError = ExecError::Usage(
 pub(super) struct SeatVariables(BTreeSet<&'static str>);
 
 impl SeatVariables {
-    /// Finds the variables in the command's templates, except for those that `--set` defines.
-    pub(super) fn used_by(configuration: &ServerConfigArgs, words: &[OsString]) -> Self {
-        let undefined = configuration.template_variables(words);
+    /// Selects them from the variables that the command's templates use, and that `--set` does not define.
+    pub(super) fn among(undefined: &BTreeSet<String>) -> Self {
         let used = VARIABLES
             .into_iter()
             .filter(|name| undefined.contains(*name));
