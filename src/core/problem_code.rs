@@ -74,7 +74,7 @@ codes! {
         "Mount the data if it still exists; otherwise the voter must be replaced";
     DataReassigned = "data_reassigned", "A server is not added or removed, because Chronik would reassign the partitions without their messages",
         "See [Change the size](../servers/chronik.md#change-the-size)";
-    DataRefused = "data_refused", "A server's data belongs to another cluster, or to a member that runs elsewhere or has been replaced",
+    DataRefused = "data_refused", "A server's data belongs to another cluster, or to a member that runs elsewhere or has been replaced, or is not in its directory",
         "Mount the right volume, or move the data aside";
     DataUnavailable = "data_unavailable", "A stream, queue or partition has no leader, or its only server is down",
         "Start the servers that hold it";

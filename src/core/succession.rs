@@ -409,6 +409,7 @@ impl Succession {
         let history = view.bootstrap.start_history(view.cluster.id);
         let claim = seating.claim(now);
         let is_retiring = seating.is_retiring();
+        let has_other_directory = is_voter && self.intent.server.has_other_directory;
 
         let notes = Notes {
             has_polled: is_voter && history.is_some_and(StartHistory::has_given_decision),
@@ -416,7 +417,10 @@ impl Succession {
                 && self.intent.server.waits_until.is_some()
                 && !seating.seats.creation.may_have_data,
             has_asked: self.intent.server.has_asked && seating.own_seat_in_doubt().is_some(),
-            refusal: claim.as_ref().err().and_then(Refusal::kind),
+            refusal: match &claim {
+                Ok(_) => has_other_directory.then_some(RefusalKind::OtherDirectory),
+                Err(refusal) => refusal.kind(),
+            },
             heir_of: claim
                 .ok()
                 .flatten()

@@ -1,6 +1,6 @@
 //! Tests the route and the commands with which a server gets its seat and its peers.
 
-use std::{thread, time::Duration};
+use std::{process::Command, thread, time::Duration};
 
 use serde_json::{Value, json};
 
@@ -116,7 +116,10 @@ fn another_directory_does_not_cost_the_data_its_seat() {
         }
     }
 
+    wait_for_status(&founders[1], "2 of 3 complete", "mount its volume");
+
     assert_eq!(take_seat(&founders[0], dir)["ordinal"], 1);
+    wait_until_healthy(&founders[1]);
 }
 
 #[test]
@@ -163,6 +166,25 @@ fn joining_server_keeps_its_ordinal_only_while_it_has_written_nothing() {
     wipe(dir);
 
     assert_eq!(take_seat(&founders[1], dir)["ordinal"], 4);
+}
+
+#[test]
+fn process_that_awaits_the_data_keeps_no_descriptor_of_its_caller() {
+    let founders = start_founders();
+    let [_, dir, _] = &start_cluster(founders.each_ref());
+    let agent = env!("CARGO_BIN_EXE_chronik-agent");
+    let http = founders[1].http_flag();
+    let script = format!("{agent} {} {http} 9>&1", peers_command(dir));
+    let mut shell = Command::new("sh");
+    shell.args(["-c", &script]);
+
+    // This returns once no process has the pipe open.
+    let caller = thread::spawn(move || shell.output().unwrap());
+
+    poll_until(TIMEOUT, || {
+        caller.is_finished().then_some(()).ok_or_else(String::new)
+    });
+    assert!(caller.join().unwrap().status.success());
 }
 
 #[test]

@@ -88,6 +88,12 @@ impl Machine {
         Ok(record_as)
     }
 
+    /// Notes that a launcher was refused because of its directory. The seat is no complete copy until the next report.
+    pub fn refuse_directory(&mut self) {
+        self.voters.succession.refuse_directory();
+        self.refresh_tracker.mark_outdated();
+    }
+
     /// Returns true if the local server has reported data, and the voters are about to agree that its seat is full.
     pub fn is_report_pending(&self, now: Instant) -> bool {
         let view = surroundings!(self).view(&self.voters.succession);

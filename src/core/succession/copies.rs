@@ -51,6 +51,8 @@ pub enum Incomplete {
     Down(String),
     #[error("the server on {0} has not reported data")]
     Empty(DisplayList<String>),
+    #[error("the server on {0} may not start on its directory")]
+    Refused(String),
     #[error("an endpoint check of {0} fails")]
     Failing(String),
 }
@@ -64,6 +66,8 @@ pub struct Holder {
     pub is_live: bool,
     /// True if its server has data. Until any server has reported some, every one may have it.
     pub is_full: bool,
+    /// True if its agent has refused its server's last request because of the data.
+    pub is_refused: bool,
     pub has_failing_check: bool,
     pub going: Option<Going>,
 }
@@ -162,6 +166,8 @@ impl Holder {
             Some(Incomplete::Down(self.name.clone()))
         } else if !self.is_full {
             Some(Incomplete::Empty(DisplayList(vec![self.name.clone()])))
+        } else if self.is_refused {
+            Some(Incomplete::Refused(self.name.clone()))
         } else if self.has_failing_check {
             Some(Incomplete::Failing(self.name.clone()))
         } else {
@@ -185,7 +191,7 @@ impl Holder {
 mod tests {
     use super::*;
 
-    /// The first holder asks. `+` is complete, `e` empty, `d` down, `c` failing its check, `t` in its turn, `l` leaving,
+    /// The first holder asks. `+` is complete, `e` empty, `d` down, `r` refused, `c` failing its check, `t` in its turn, `l` leaving,
     /// and `_` a vacant seat.
     #[test]
     fn host_goes_only_while_most_copies_stay_and_no_other_goes() {
@@ -193,6 +199,7 @@ mod tests {
         let leaving = || Incomplete::Leaving("1".to_owned());
         let empty = || Incomplete::Empty(DisplayList(vec!["1".to_owned()]));
         let failing = || Incomplete::Failing("1".to_owned());
+        let refused = || Incomplete::Refused("1".to_owned());
         let both = |result: Result<(), MustStay>| [result.clone(), result];
 
         for (seats, expected) in [
@@ -206,6 +213,7 @@ mod tests {
             ("+ee", both(Err(MustStay::LastCopy))),
             ("+e+", both(Err(MustStay::CopyNeeded(empty())))),
             ("+c+", both(Err(MustStay::CopyNeeded(failing())))),
+            ("+r+", both(Err(MustStay::CopyNeeded(refused())))),
             ("+cc++", both(Err(MustStay::CopyNeeded(failing())))),
             ("+t+++", both(Err(MustStay::OtherGoing(in_turn())))),
             ("el+++", both(Err(MustStay::OtherGoing(leaving())))),
@@ -246,6 +254,7 @@ mod tests {
             ordinal: position.into(),
             is_live: state != 'd',
             is_full: state != 'e',
+            is_refused: state == 'r',
             has_failing_check: state == 'c',
             going: match state {
                 't' => Some(Going::Temporarily),

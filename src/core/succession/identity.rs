@@ -74,6 +74,8 @@ pub enum RefusalKind {
     OtherCluster,
     InUse,
     Replaced,
+    /// The seat is full, but the server's directory is not the one that had its data.
+    OtherDirectory,
 }
 
 impl Refusal {

@@ -19,8 +19,9 @@ const DEPARTURE_WORDS: [(Departure, &str); 6] = [
     (Departure::Unlisted, "unlisted"),
 ];
 
-const REFUSAL_WORDS: [(RefusalKind, &str); 3] = [
+const REFUSAL_WORDS: [(RefusalKind, &str); 4] = [
     (RefusalKind::OtherCluster, "other_cluster"),
+    (RefusalKind::OtherDirectory, "other_directory"),
     (RefusalKind::InUse, "in_use"),
     (RefusalKind::Replaced, "replaced"),
 ];

@@ -59,6 +59,12 @@ impl Succession {
         self.intent.server.presented_at.get_or_insert(now);
         self.intent.server.is_creating = false;
         self.intent.server.joins_as = None;
+        self.intent.server.has_other_directory = false;
+    }
+
+    /// Notes that the local server cannot start, because its directory is not the one that had its seat's data.
+    pub(crate) fn refuse_directory(&mut self) {
+        self.intent.server.has_other_directory = true;
     }
 
     /// Asks the voters to store that the empty local server starts with this `ordinal`, and succeeds once they have.

@@ -21,6 +21,9 @@ pub(crate) enum PeersRequest {
         report: Box<SeatReport>,
         reply: Reply<RecordAs, NoPeers>,
     },
+    RefuseDirectory {
+        reply: Reply<(), !>,
+    },
     IsReportPending {
         reply: Reply<bool, !>,
     },
@@ -67,6 +70,12 @@ impl PeersLink {
         self.send(|reply| PeersRequest::CheckReport { report, reply })
             .await
             .map(Some)
+    }
+
+    /// Tells the other agents that the local server cannot start on its directory.
+    pub(crate) async fn refuse_directory(&self) -> Result<(), HandleError<!>> {
+        self.send(|reply| PeersRequest::RefuseDirectory { reply })
+            .await
     }
 
     /// Returns true if the voters are about to agree that this host's seat is full.

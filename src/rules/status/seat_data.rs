@@ -19,21 +19,26 @@ pub(super) fn problems(state: &ListState) -> Vec<Problem> {
 }
 
 fn refused_data(name: &str, kind: RefusalKind) -> Problem {
-    let (owner, fix) = match kind {
+    let (message, fix) = match kind {
         RefusalKind::OtherCluster => (
-            "another cluster",
+            format!("the data on {name} belongs to another cluster"),
             "mount the right volume; if all agents have lost their state, see \"If agents lose their state\" in own-server.md",
         ),
         RefusalKind::InUse => (
-            "a member that may still run on another host",
+            format!("the data on {name} belongs to a member that may still run on another host"),
             "if the data has moved, stop that host; if it is a copy, move it aside",
         ),
         RefusalKind::Replaced => (
-            "a member that has been replaced",
+            format!("the data on {name} belongs to a member that has been replaced"),
             "move the data aside, and start the server again",
         ),
+        RefusalKind::OtherDirectory => (
+            format!(
+                "the server on {name} was refused, because its directory is not the one that had its data"
+            ),
+            "mount its volume or correct the path, and start the server again",
+        ),
     };
-    let message = format!("the data on {name} belongs to {owner}");
     Problem::new(Code::DataRefused, Some(name), message).with_fix(fix)
 }
 

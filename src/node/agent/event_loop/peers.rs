@@ -26,6 +26,10 @@ pub(super) fn handle_request(
                 .map_err(HandleError::Refused);
             replies.reply_after_iteration(reply, checked);
         }
+        PeersRequest::RefuseDirectory { reply } => {
+            machine.refuse_directory();
+            replies.reply_after_iteration(reply, Ok(()));
+        }
         PeersRequest::IsReportPending { reply } => {
             replies.reply_after_iteration(reply, Ok(machine.is_report_pending(now)));
         }

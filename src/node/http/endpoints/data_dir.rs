@@ -20,14 +20,17 @@ pub(super) async fn check_unidentified(api: &Api, dir: &str) -> Result<(), Probl
     let state_dir = api.shared.configuration.now().config.state_dir.clone();
     let record = data_dir_record::path(&state_dir);
     let loading = spawn_blocking(move || data_dir_record::load(&state_dir));
-    match loading.await.map_err(|_| Stopped)? {
-        Some(known) if known != dir => Err(Problem::conflict(&format!(
-            "{dir} has no member's data, but this host's data was in {known}: give that directory, or \
-             mount its volume; to use the new one, first delete {}",
-            record.display()
-        ))),
-        Some(_) | None => Ok(()),
-    }
+    let known = loading.await.map_err(|_| Stopped)?;
+    let Some(known) = known.filter(|known| known != dir) else {
+        return Ok(());
+    };
+
+    api.handle.peers.refuse_directory().await?;
+    Err(Problem::conflict(&format!(
+        "{dir} has no member's data, but this host's data was in {known}: give that directory, or \
+         mount its volume; to use the new one, first delete {}",
+        record.display()
+    )))
 }
 
 /// Records that `dir` has the data. A failure only warns, because it must not keep intact data from starting.

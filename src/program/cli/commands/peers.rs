@@ -63,12 +63,8 @@ pub(crate) async fn run(args: &PeersArgs, output: &mut Output<'_>) -> Result<Out
     let client = args.at.client()?;
     let mut waiting = WaitProgress::new(args.timeout, output);
 
-    if let Some(dir) = args.data_dir.as_deref().filter(|dir| !dir.is_dir()) {
-        return Err(CliError::Usage(format!(
-            "--data-dir {} is not a directory: give the one in which the server keeps its data, and \
-             create it before the first start",
-            dir.display()
-        )));
+    if let Some(dir) = &args.data_dir {
+        check_directory(dir)?;
     }
 
     let Answer {
@@ -122,6 +118,21 @@ pub(crate) async fn run(args: &PeersArgs, output: &mut Output<'_>) -> Result<Out
     };
     writeln!(output.out, "{text}")?;
     Ok(Outcome::Done)
+}
+
+fn check_directory(dir: &Path) -> Result<(), CliError> {
+    let path = dir.display();
+    let problem = match dir.metadata() {
+        Ok(found) if found.is_dir() => return Ok(()),
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+            format!("cannot use --data-dir {path}: {error}: run the command as the server's user")
+        }
+        Ok(_) | Err(_) => format!(
+            "--data-dir {path} is not a directory: give the one in which the server keeps its data, \
+             and create it before the first start"
+        ),
+    };
+    Err(CliError::Usage(problem))
 }
 
 async fn look(client: &Client) -> Result<Answer, CliError> {

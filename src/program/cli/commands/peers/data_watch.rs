@@ -13,11 +13,14 @@ use crate::cli::{api_flags::ApiFlags, error::CliError, this_program::this_progra
 
 /// The variable that makes `peers` the watching process. It has the directory's start counter.
 const WATCHED_START: &str = "CHRONIK_PEERS_WATCHED_START";
+/// The first file descriptor after standard input, output and error.
+const FIRST_OTHER_DESCRIPTOR: i32 = 3;
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs this command again in the background, to watch the `start` that it has just recorded.
 pub(super) fn spawn(start: u64) -> io::Result<()> {
-    // A caller that reads the answer from a pipe waits until no process has that pipe open.
+    // The process must keep neither the caller's pipes open, nor a lock such as that of `flock`.
+    close_fds::set_fds_cloexec(FIRST_OTHER_DESCRIPTOR, &[]);
     this_program()
         .args(env::args_os().skip(1))
         .env(WATCHED_START, start.to_string())
