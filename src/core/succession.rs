@@ -1116,7 +1116,9 @@ impl Succession {
         // been interrupted. Proposing the current voters again settles that ballot. Otherwise the next one, however much
         // later, would have to carry out that outdated change.
         let state = self.consensus()?.state();
-        let awaits_end_of_ballot = self.intent.going.is_some() && state.promised.is_some();
+        let needs_decided_seat =
+            self.intent.going.is_some() || self.intent.server.joins_as.is_some();
+        let awaits_end_of_ballot = needs_decided_seat && self.is_undecided();
         let has_open_vote = state.accepted.is_some() || awaits_end_of_ballot;
         let turn = seating
             .turn_for_change(now)

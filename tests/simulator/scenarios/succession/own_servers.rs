@@ -26,12 +26,20 @@ const SETTLING_STEPS: u32 = 800;
 
 #[test]
 fn servers_keep_one_cluster_and_their_ordinals_through_random_faults() {
-    for seed in seed_count::selected("OWN_SERVERS_SEEDS", 256) {
-        let mut run = Run::new(seed);
-        for _ in 0..3 {
-            run.episode();
-            run.settle();
-        }
+    seed_count::selected("OWN_SERVERS_SEEDS", 256).for_each(run_episodes);
+}
+
+/// With this seed, a voter stops in the middle of a ballot that the joining host has promised.
+#[test]
+fn interrupted_ballot_does_not_keep_a_server_from_joining() {
+    run_episodes(731);
+}
+
+fn run_episodes(seed: u64) {
+    let mut run = Run::new(seed);
+    for _ in 0..3 {
+        run.episode();
+        run.settle();
     }
 }
 
