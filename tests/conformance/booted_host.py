@@ -8,7 +8,7 @@ from hosts import Host, children, eventually, shell
 from packages import CACHE, debian_mirror, run
 
 SUITE = "bookworm"
-SERVERS = ("etcd-server", "etcd-client", "nats-server")
+SERVERS = ("etcd-server", "etcd-client", "nats-server", "systemd-resolved")
 PATCHING = ("openssh-server", "unattended-upgrades", "needrestart")
 ROOT = CACHE / "-".join(("root", SUITE, *SERVERS, *PATCHING))
 # The exit code with which systemd-nspawn reports a reboot, and the seconds for which the host is then unreachable.
@@ -43,9 +43,9 @@ def own_cgroups():
 class BootedHost(Host):
     """Joins `cluster` with nothing installed. Services are managed with systemctl, not with `start` and `stop`."""
 
-    def __init__(self, cluster, mounts=None):
+    def __init__(self, cluster, mounts=None, *, adds_interfaces=False):
         """`mounts` maps paths on the host to directories of this machine."""
-        self.mounts = mounts or {}
+        self.mounts, self.adds_interfaces = mounts or {}, adds_interfaces
         super().__init__(cluster, len(cluster.all_hosts) + 1)
         cluster.all_hosts.append(self)
         self.write("/etc/apt/sources.list", "deb [trusted=yes] file:/srv/debs ./\n")
@@ -66,6 +66,9 @@ class BootedHost(Host):
         ]
         flags = "--register=no --keep-unit --console=passive --resolv-conf=off --link-journal=no"
         flags += "".join(f" --bind={source}:{target}" for target, source in self.mounts.items())
+        if self.adds_interfaces:
+            # systemd-nspawn withholds this, because it does not know that the host has its own network.
+            flags += " --capability=CAP_NET_ADMIN"
         steps.append(
             f"while systemd-nspawn --quiet --boot --directory root {flags}; [ $? = {REBOOT_CODE} ]; "
             f"do ip link set eth0 down; sleep {REBOOT_SECONDS}; ip link set eth0 up; done"

@@ -12,7 +12,7 @@ from cluster import Cluster
 from containers import unpack_chronik
 from hosts import AGENT, REPO, private_network, shell
 from installation import build
-from packages import HOOK_VERSIONS, SYSTEM, VERSIONS
+from packages import COREDNS, HOOK_VERSIONS, OLDEST_CURL, SYSTEM, VERSIONS
 
 CLUSTERS = pytest.StashKey()
 
@@ -62,6 +62,24 @@ def disk():
 def require(*programs):
     if missing := [program for program in programs if not shutil.which(program)]:
         pytest.skip(f"NOT TESTED: {', '.join(missing)} not found; run under `tests/scripts/with-packages --nightly`")
+
+
+def installed(version, program):
+    """Returns the path of a program from conda-forge. This needs the network, so call it before `new_cluster`."""
+    if version.unavailable:
+        pytest.skip(f"NOT TESTED: {version.name} {program}: {version.unavailable}")
+    version.install()
+    return version.prefix / "bin" / program
+
+
+@pytest.fixture(scope="session")
+def coredns():
+    return installed(COREDNS, "coredns")
+
+
+@pytest.fixture(scope="session")
+def oldest_curl():
+    return installed(OLDEST_CURL, "curl")
 
 
 @pytest.fixture(scope="session")

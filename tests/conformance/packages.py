@@ -136,3 +136,7 @@ HOOK_VERSIONS = {
 
 # A real S3-compatible server, for `--backup`.
 SEAWEEDFS = Version("current", "conda-forge", ("seaweedfs=4.18",))
+# A resolver that Debian does not package.
+COREDNS = Version("current", "conda-forge", ("coredns",))
+# The oldest curl that the manual supports, which is that of RHEL 9.
+OLDEST_CURL = Version("oldest", "conda-forge", ("curl=7.76",))
