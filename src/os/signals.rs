@@ -1,7 +1,11 @@
 //! Handles signals: the first SIGTERM or SIGINT requests a graceful shutdown, the second an immediate one, and SIGHUP a
 //! reload.
 
-use std::{io, time::Duration};
+use std::{
+    io,
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
 
 use tokio::{
     signal::unix::{Signal, SignalKind, signal},
@@ -12,6 +16,41 @@ use tokio::{
 /// supervisors signal both the process and its group within a few milliseconds. A person who presses Ctrl-C twice takes
 /// longer.
 const DUPLICATE_SIGNAL_WINDOW: Duration = Duration::from_millis(300);
+
+/// True once the program handles SIGTERM and SIGINT itself. Like a signal's handler, this applies to the whole process,
+/// and is never undone.
+static HANDLES_STOP: AtomicBool = AtomicBool::new(false);
+
+/// Starts listening for a signal, which then no longer ends the process.
+///
+/// # Errors
+/// Fails if the handler cannot be installed.
+pub fn listen(kind: SignalKind) -> io::Result<Signal> {
+    let listener = signal(kind)?;
+    if [SignalKind::terminate(), SignalKind::interrupt()].contains(&kind) {
+        HANDLES_STOP.store(true, Ordering::SeqCst);
+    }
+    Ok(listener)
+}
+
+/// Returns a future that completes on a SIGTERM or SIGINT for which nothing has called [`listen`]. Such a signal ends
+/// any process except PID 1, which must exit by itself.
+///
+/// # Errors
+/// Fails if a handler cannot be installed.
+pub fn unhandled_stop() -> io::Result<impl Future<Output = ()>> {
+    let mut signals = Signals {
+        terminate: signal(SignalKind::terminate())?,
+        interrupt: signal(SignalKind::interrupt())?,
+    };
+
+    Ok(async move {
+        signals.next().await;
+        if HANDLES_STOP.load(Ordering::SeqCst) {
+            std::future::pending::<()>().await;
+        }
+    })
+}
 
 /// A listener for SIGTERM and SIGINT, active from its creation.
 #[derive(Debug)]
@@ -29,8 +68,8 @@ impl Signals {
         // By default SIGHUP would end the process; once caught it does not, even if nothing listens to it.
         let _hangup = signal(SignalKind::hangup())?;
         Ok(Self {
-            terminate: signal(SignalKind::terminate())?,
-            interrupt: signal(SignalKind::interrupt())?,
+            terminate: listen(SignalKind::terminate())?,
+            interrupt: listen(SignalKind::interrupt())?,
         })
     }
 
@@ -83,8 +122,8 @@ impl SighupListener {
 /// Completes on SIGINT or SIGTERM. The handlers are installed on the first poll, so a command that never polls this
 /// future is killed by either signal.
 pub async fn interrupted() {
-    let terminate = signal(SignalKind::terminate());
-    let interrupt = signal(SignalKind::interrupt());
+    let terminate = listen(SignalKind::terminate());
+    let interrupt = listen(SignalKind::interrupt());
     let Ok(mut terminate) = terminate else {
         return std::future::pending().await;
     };

@@ -41,10 +41,7 @@ use crate::cli::{
     client::{BOOTSTRAP_PEEK_PATH, Client},
     commands::clone,
     error::CliError,
-    output::{
-        Outcome, Output,
-        wait_progress::{WaitProgress, run_interruptible},
-    },
+    output::{Outcome, Output, wait_progress::WaitProgress},
     wait_condition::{Condition, ConditionWaitResult, DecisionRequester},
 };
 
@@ -106,11 +103,7 @@ pub(crate) struct ExecArgs {
 
 /// Runs `exec`. With the hidden `--parent`, this process is the child of a supervising `exec`, and only becomes the
 /// server. Otherwise, a failure to launch the server is also reported to the agent, if `--for` waits for a decision.
-pub(crate) async fn run(
-    mut args: ExecArgs,
-    output: &mut Output<'_>,
-    interrupt: impl Future<Output = ()>,
-) -> Result<Outcome, CliError> {
+pub(crate) async fn run(mut args: ExecArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     if let Some(parent) = args.parent {
         let Err(error) = supervisor::exec_child(parent, &args.command);
         return Err(ExecError::Start {
@@ -120,7 +113,7 @@ pub(crate) async fn run(
         .into());
     }
 
-    let result = Box::pin(launch(&args, output, interrupt)).await;
+    let result = Box::pin(launch(&args, output)).await;
     if let Err(CliError::Exec(error)) = &result
         && args.what.decides()
         && let Ok(client) = args.at.client()
@@ -132,16 +125,8 @@ pub(crate) async fn run(
 
 /// Waits until the server may start, and then runs it, either as a supervised child or in place of this process.
 /// Returns only if the wait ends without a start, or on an error.
-async fn launch(
-    args: &ExecArgs,
-    output: &mut Output<'_>,
-    interrupt: impl Future<Output = ()>,
-) -> Result<Outcome, CliError> {
-    let Some(end) = run_interruptible(Box::pin(wait_for_launch(args, output)), interrupt).await
-    else {
-        return Ok(Outcome::Stopped);
-    };
-    let (mut command, supervised) = match end? {
+async fn launch(args: &ExecArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
+    let (mut command, supervised) = match Box::pin(wait_for_launch(args, output)).await? {
         End::Start(command, supervised) => (command, supervised),
         End::Exit(outcome) => return Ok(outcome),
     };

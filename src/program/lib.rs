@@ -7,7 +7,7 @@
 
 mod cli;
 mod exec;
-mod orphans;
+mod pid_one;
 mod preflight;
 mod setup;
 mod start;

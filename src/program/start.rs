@@ -17,12 +17,12 @@ use crate::{
         Command, Invocation, Output,
         exit::{self, EXIT_FAILURE, EXIT_USAGE, fail, warn},
     },
-    orphans, preflight,
+    pid_one, preflight,
 };
 
 /// Runs the program with the arguments of this process.
 pub fn main() -> ExitCode {
-    orphans::reap_during(run)
+    pid_one::run(run)
 }
 
 fn run() -> ExitCode {

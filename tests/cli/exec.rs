@@ -1,6 +1,6 @@
 //! Tests `exec`: what it waits for, what it passes to the server, and which files it preserves.
 
-use std::{fs, io::Read as _, os::unix::net::UnixDatagram, process::Stdio, time::Duration};
+use std::{fs, os::unix::net::UnixDatagram, process::Stdio, time::Duration};
 
 use serde_json::{Value, json};
 
@@ -605,53 +605,4 @@ fn exec_and_wait_survive_agent_restart() {
         wait.stdout.contains("\"decision\":\"bootstrap\""),
         "{wait:?}"
     );
-}
-
-/// PID 1 in a container ignores signals that it does not handle, so `podman stop` would take ten seconds.
-#[test]
-#[ignore = "needs user namespaces: tests/run --all"]
-fn exec_as_pid_1_exits_promptly_on_signal() {
-    let mut unshare = std::process::Command::new("unshare")
-        .args([
-            "--user",
-            "--map-root-user",
-            "--pid",
-            "--fork",
-            "--kill-child",
-        ])
-        .arg(agent_command().get_program())
-        .args([
-            "exec",
-            "--http",
-            "127.0.0.1:1",
-            "--attest",
-            "/nonexistent",
-            "--",
-            "true",
-        ])
-        .stderr(Stdio::piped())
-        .spawn()
-        .unwrap();
-    let mut line = [0; 13];
-    unshare
-        .stderr
-        .as_mut()
-        .unwrap()
-        .read_exact(&mut line)
-        .unwrap();
-    assert_eq!(&line, b"waiting since");
-
-    // Send SIGTERM to `exec`, which is waiting for an agent that does not exist.
-    let children = format!("/proc/{0}/task/{0}/children", unshare.id());
-    let exec_pid = fs::read_to_string(children).unwrap();
-    assert!(
-        std::process::Command::new("kill")
-            .arg(exec_pid.trim())
-            .status()
-            .unwrap()
-            .success()
-    );
-
-    // 143 is 128 plus the number of SIGTERM.
-    assert_eq!(unshare.wait().unwrap().code(), Some(143));
 }

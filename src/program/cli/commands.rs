@@ -42,7 +42,7 @@ use self::{
 use super::{
     error::CliError,
     flag_compat, help,
-    output::{Completion, Outcome, Output, wait_progress},
+    output::{Completion, Output},
 };
 use crate::setup;
 
@@ -292,17 +292,9 @@ impl Command {
             Self::Info(args) => {
                 show_endpoint::run(&args, show_endpoint::Endpoint::Info, output).await
             }
-            Self::Wait(args) => {
-                wait_progress::run_interruptible(wait::run(&args, output), interrupt)
-                    .await
-                    .unwrap_or(Ok(Outcome::Stopped))
-            }
-            Self::Peers(args) => {
-                wait_progress::run_interruptible(Box::pin(peers::run(&args, output)), interrupt)
-                    .await
-                    .unwrap_or(Ok(Outcome::Failed))
-            }
-            Self::Exec(args) => Box::pin(crate::exec::run(args, output, interrupt)).await,
+            Self::Wait(args) => wait::run(&args, output).await,
+            Self::Peers(args) => Box::pin(peers::run(&args, output)).await,
+            Self::Exec(args) => Box::pin(crate::exec::run(args, output)).await,
             Self::Join(args) => join_leave::join(args, output).await,
             Self::Voters(args) => voters::run(args, output).await,
             Self::Leave(args) => join_leave::leave(args, voters::remove_local_server, output).await,

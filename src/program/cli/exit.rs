@@ -25,7 +25,7 @@ const EXIT_DEGRADED: u8 = 5;
 /// here.
 pub(crate) const EXIT_USAGE: u8 = 64;
 /// The code that a shell reports for a process killed by SIGTERM.
-const EXIT_STOPPED: u8 = 143;
+pub(crate) const EXIT_STOPPED: u8 = 143;
 
 /// Length limit of a line in an error message, which may quote an oversized value.
 const MAX_ERROR_LINE_LEN: usize = 4000;

@@ -20,6 +20,7 @@ use std::{
 
 use chronik_core::escape::shown;
 use chronik_node::api::server_launch::LaunchReport;
+use chronik_os::signals;
 use chronik_rules::disaster_recovery::Shutdown;
 use futures_util::future::{BoxFuture, select_all};
 use rustix::{
@@ -30,7 +31,7 @@ use rustix::{
 use tokio::{
     net::UnixDatagram,
     process::Child,
-    signal::unix::{self, SignalKind, signal},
+    signal::unix::{self, SignalKind},
     time::{sleep, timeout},
 };
 
@@ -136,7 +137,7 @@ pub(super) async fn run(
 
     let listeners = FORWARDED
         .iter()
-        .map(|forwarded| signal(SignalKind::from_raw(forwarded.as_raw())))
+        .map(|forwarded| signals::listen(SignalKind::from_raw(forwarded.as_raw())))
         .collect::<io::Result<Vec<_>>>()?;
 
     // The child is this program again, which ties its life to this process and then becomes the server.

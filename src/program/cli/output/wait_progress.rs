@@ -182,19 +182,3 @@ impl<'a, 'b> WaitProgress<'a, 'b> {
         systemd::ask_for_time(&format!("started: {decision}"), time);
     }
 }
-
-/// Runs `wait`, and returns `None` on SIGTERM or SIGINT if this process is PID 1 in a container. The kernel does not deliver
-/// unhandled signals to PID 1. Any other process is terminated by the signal itself.
-pub(crate) async fn run_interruptible<T>(
-    wait: impl Future<Output = T>,
-    interrupt: impl Future<Output = ()>,
-) -> Option<T> {
-    if std::process::id() != 1 {
-        return Some(wait.await);
-    }
-    tokio::select! {
-        biased;
-        done = wait => Some(done),
-        () = interrupt => None,
-    }
-}
