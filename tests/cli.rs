@@ -1,6 +1,9 @@
 //! Tests the command line: exit codes and the full text of messages.
 
+#[cfg(feature = "backup")]
+mod backup;
 mod exec;
+mod pid_one;
 pub(crate) mod remedies;
 mod status;
 mod tables;

@@ -20,6 +20,7 @@ use tokio::{sync::watch, task::spawn_blocking};
 
 use super::{
     backend::Failure,
+    bucket_connector::BucketConnector,
     url::{BucketAddress, Service, check_endpoint},
 };
 
@@ -128,6 +129,7 @@ fn gcs(address: &BucketAddress) -> Result<Arc<dyn Client>, Failure> {
     // The metadata server speaks plain HTTP.
     let built = builder
         .with_client_options(options(None).with_allow_http(true))
+        .with_http_connector(BucketConnector)
         .build();
 
     let explain = |error: object_store::Error| {
@@ -165,6 +167,7 @@ fn azure(address: &BucketAddress) -> Result<Arc<dyn Client>, Failure> {
 
     let built = builder
         .with_client_options(options(address.endpoint.as_deref()))
+        .with_http_connector(BucketConnector)
         .with_retry(retries())
         .build();
     Ok(Arc::new(built.map_err(|error| setup_failure(&error, fix))?))

@@ -12,6 +12,8 @@ mod bucket;
 #[cfg(feature = "backup")]
 mod bucket_client;
 #[cfg(feature = "backup")]
+mod bucket_connector;
+#[cfg(feature = "backup")]
 mod bucket_error;
 #[cfg(feature = "backup")]
 mod codec;

@@ -8,7 +8,10 @@ use aws_config::{
     profile::ProfileFileCredentialsProvider, provider_config::ProviderConfig,
     web_identity_token::WebIdentityTokenCredentialsProvider,
 };
-use aws_credential_types::provider::{ProvideCredentials, error::CredentialsError};
+use aws_credential_types::{
+    credential_fn::provide_credentials_fn,
+    provider::{ProvideCredentials, SharedCredentialsProvider, error::CredentialsError},
+};
 use aws_runtime::env_config::file::EnvConfigFileKind;
 use aws_sdk_ec2::config::Credentials;
 use tokio::time::timeout;
@@ -151,15 +154,22 @@ impl CredentialSources<'_> {
 
     /// Loads the credentials of this EC2 instance's role.
     async fn instance_metadata(&self) -> Result<CredentialLookup, AwsPollError> {
-        let client = self
-            .metadata
-            .clone()
-            .map_err(|problem| AwsPollError::new(FailureKind::Rejected, &problem))?;
-        let provider = ImdsCredentialsProvider::builder()
-            .configure(&self.config())
-            .imds_client(client)
-            .build();
-        query_source("instance metadata", &provider).await
+        query_source("instance metadata", &self.instance_provider()).await
+    }
+
+    /// Returns the provider of the instance's role, which uses no proxy. If the settings allow no metadata client, it
+    /// fails with the reason.
+    fn instance_provider(&self) -> SharedCredentialsProvider {
+        match self.metadata.clone() {
+            Ok(client) => {
+                let builder = ImdsCredentialsProvider::builder().configure(&self.config());
+                SharedCredentialsProvider::new(builder.imds_client(client).build())
+            }
+            Err(problem) => SharedCredentialsProvider::new(provide_credentials_fn(move || {
+                let error = CredentialsError::invalid_configuration(problem.clone());
+                std::future::ready(Err(error))
+            })),
+        }
     }
 
     /// Builds the error for when no source has AWS credentials. The message quotes the failure of the source that the
@@ -203,6 +213,9 @@ impl CredentialSources<'_> {
             .configure(&self.config())
             .profile_files(files.build())
             .profile_name(name)
+            // The SDK's own providers for `credential_source` would use the proxy.
+            .with_custom_provider("Ec2InstanceMetadata", self.instance_provider())
+            .with_custom_provider("EcsContainer", self.container_provider())
             .build();
 
         let source_name = if self.settings.has_role() {
@@ -239,27 +252,26 @@ impl CredentialSources<'_> {
 
     /// Loads the credentials of an ECS task or an EKS pod.
     async fn container(&self) -> Result<Option<Credentials>, AwsPollError> {
-        // The SDK reads these variables itself. `url` serves only to choose the HTTP client and to name the source.
-        let url = if let Some(path) = env_var("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI") {
-            format!("http://169.254.170.2{path}")
-        } else if let Some(url) = env_var("AWS_CONTAINER_CREDENTIALS_FULL_URI") {
-            url
-        } else {
+        let Some(url) = container_url() else {
             return Ok(None);
         };
         if let Some(path) = env_var("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE") {
             check_file("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", &path)?;
         }
 
-        // Without TLS, a proxy could see the role's keys.
+        let source_name = format!("the container's credential service at {url}");
+        query_source(&source_name, &self.container_provider())
+            .await
+            .map(Result::ok)
+    }
+
+    /// Returns the provider of the container's role. It uses a proxy only with TLS, which hides the keys from it.
+    fn container_provider(&self) -> EcsCredentialsProvider {
         let mut config = self.config();
-        if !url.starts_with("https:") {
+        if !container_url().is_some_and(|url| url.starts_with("https:")) {
             config = config.with_http_client(proxy::client_without_proxy());
         }
-
-        let provider = EcsCredentialsProvider::builder().configure(&config).build();
-        let source_name = format!("the container's credential service at {url}");
-        query_source(&source_name, &provider).await.map(Result::ok)
+        EcsCredentialsProvider::builder().configure(&config).build()
     }
 
     fn config(&self) -> ProviderConfig {
@@ -270,6 +282,14 @@ impl CredentialSources<'_> {
                 .with_use_dual_stack(Some(variant.dual_stack))
                 .with_use_fips(Some(variant.fips)),
         )
+    }
+}
+
+/// Returns the URL of the container's credential service. The SDK reads the same variables itself.
+fn container_url() -> Option<String> {
+    match env_var("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI") {
+        Some(path) => Some(format!("http://169.254.170.2{path}")),
+        None => env_var("AWS_CONTAINER_CREDENTIALS_FULL_URI"),
     }
 }
 

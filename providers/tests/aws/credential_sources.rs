@@ -576,7 +576,7 @@ fn no_proxy_exempts_the_endpoint() {
     }
 }
 
-/// Checks that only EC2 requests use the proxy, which could otherwise read the role's credentials or substitute its
+/// Checks that only EC2 and STS requests use the proxy, which could otherwise read the role's credentials or substitute its
 /// own.
 #[test]
 #[ignore = "needs moto and openssl: tests/run --all"]
@@ -584,12 +584,15 @@ fn metadata_requests_bypass_the_proxy() {
     let setup = environment_with_profiles("proxy-bypass");
     let proxied_metadata_requests = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&proxied_metadata_requests);
+    let signed_requests = Arc::new(AtomicUsize::new(0));
+    let signed = Arc::clone(&signed_requests);
 
     // The proxy refuses everything. Requests to EC2 are signed with the role's key, which starts with ASIA. Metadata
     // requests are unsigned, so they would be counted.
     let proxy = HttpDouble::start(move |request, _| {
-        let is_for_ec2 = signer(request).starts_with("ASIA");
-        if !is_for_ec2 {
+        if signer(request).starts_with("ASIA") {
+            signed.fetch_add(1, Ordering::SeqCst);
+        } else {
             counted.fetch_add(1, Ordering::SeqCst);
         }
         Reply::Response(403, "", String::new())
@@ -612,6 +615,30 @@ fn metadata_requests_bypass_the_proxy() {
         let error = error_of(&setup.poll(NO_SPEC_KEYS, &variables));
         assert!(error.contains("the answer is not from EC2"), "{error}");
         assert!(error.contains("a proxy in between"), "{error}");
+    }
+
+    // A profile takes the same credentials, and gets as far as STS, where the proxy refuses it.
+    for source in ["Ec2InstanceMetadata", "EcsContainer"] {
+        let profile =
+            format!("[default]\nrole_arn = arn:aws:iam::1:role/r\ncredential_source = {source}\n");
+        setup.write_aws_file("config", &profile);
+        let variables = [
+            proxy,
+            no_exemptions,
+            no_credentials,
+            region,
+            metadata,
+            container,
+            token,
+        ];
+        let signed_before = signed_requests.load(Ordering::SeqCst);
+
+        let error = error_of(&setup.poll(NO_SPEC_KEYS, &variables));
+
+        assert!(
+            signed_requests.load(Ordering::SeqCst) > signed_before,
+            "{source}: {error}"
+        );
     }
 
     assert_eq!(
