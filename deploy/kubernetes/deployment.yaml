@@ -37,6 +37,13 @@ spec:
       serviceAccountName: web
       # The usual 30 s for the application, and then 30 s for the agent to hand its vote over.
       terminationGracePeriodSeconds: 60
+      # A node that fails should not take a majority with it. Each revision is spread on its own, so that a rollout ends even.
+      topologySpreadConstraints:
+        - topologyKey: kubernetes.io/hostname
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector: {matchLabels: {app: web}}
+          matchLabelKeys: [pod-template-hash]
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
@@ -52,11 +59,13 @@ spec:
             - --encrypt-key-file=/etc/gossip/key
             - --endpoint=web=:8080
             - --endpoint-check=web=http:/
-            # With IPv6 pod addresses, use [::] here and add --bind=[::]:7946.
             - --metrics=0.0.0.0:7948
             # Only for /v1/quorum.
             - --bootstrap-expect=3
             - --replace-voters
+          env:
+            # The address that the provider lists and the kubelet probes. A dual-stack pod has another.
+            - {name: CHRONIK_AGENT_ADVERTISE, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
           startupProbe:
             httpGet: {path: "/readyz?for=startup", port: 7948}
             periodSeconds: 1

@@ -12,7 +12,7 @@ use chronik_node::{
     config::{Config, HttpAddr},
     http,
     net::{
-        advertise::{self, InterfaceAddr},
+        advertise::{InterfaceAddr, ListenAddrs},
         sockets,
     },
     storage::{cluster_record, key_file, state_dir::StateDir},
@@ -312,13 +312,14 @@ pub(crate) fn obstacles(config: &Config, interfaces: &[InterfaceAddr]) -> Vec<Ag
         Err(error) => problems.push(error.into()),
     }
 
-    if let Err(error) = http::try_bind(&config.http) {
+    let addrs = ListenAddrs::of(config, interfaces);
+    if let Err(error) = http::try_bind(&addrs.http) {
         problems.push(error.into());
     }
 
     // No trial keeps its socket, so a clash between two of these addresses does not show here.
-    let gossip = sockets::try_bind(advertise::bound_for(config.bind, interfaces));
-    if let Some(addr) = config.metrics
+    let gossip = sockets::try_bind(addrs.gossip);
+    if let Some(addr) = addrs.metrics
         && let Err(error) = http::try_bind_metrics(addr)
     {
         problems.push(error.into());
@@ -328,7 +329,7 @@ pub(crate) fn obstacles(config: &Config, interfaces: &[InterfaceAddr]) -> Vec<Ag
     }
 
     #[cfg(feature = "dns")]
-    if let Some(addr) = config.dns
+    if let Some(addr) = addrs.dns
         && let Err(error) = chronik_node::dns::try_bind(addr)
     {
         problems.push(error.into());

@@ -51,6 +51,21 @@ fn ipv6_peer_joins_a_dual_stack_agent() {
     });
 }
 
+/// The chart gives `0.0.0.0` to every listener, and the pod's first address to `--advertise`.
+#[test]
+fn ipv4_wildcard_includes_ipv6_if_that_is_advertised() {
+    let flags = ["--advertise", "::1", "--metrics", "0.0.0.0:0"];
+    let pod = start("a", "0.0.0.0:0", &flags);
+
+    let peer = start("b", "[::1]:0", &["--join", &advertised_addr(&pod)]);
+
+    poll_until(STEP_TIMEOUT, || {
+        all_list_members([&pod, &peer], &BOTH_ALIVE)
+    });
+    let log = pod.log();
+    assert!(log.contains("serving metrics at=http://[::]:"), "{log}");
+}
+
 #[test]
 fn dual_stack_agent_that_advertises_ipv4_joins_an_ipv4_peer() {
     let ipv4 = start("ipv4", &loopback().to_string(), &[]);

@@ -414,6 +414,12 @@ def test_cluster_that_may_exist_is_defragmented_only_by_choice():
     assert "--auto-defrag" in str(pod_of({"etcd": {"autoDefrag": True}}))
 
 
+def test_own_anti_affinity_replaces_the_default():
+    own = {"podAntiAffinity": {}}
+    assert pod_of({"affinity": own})["affinity"] == own
+    assert set(pod_of({"affinity": {"nodeAffinity": {}}})["affinity"]) == {"nodeAffinity", "podAntiAffinity"}
+
+
 def test_default_needs_no_cluster_role():
     assert "ClusterRole" not in objects({})
 

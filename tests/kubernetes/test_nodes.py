@@ -30,6 +30,19 @@ def test_strict_spread_survives_drains(workers, etcd):
     )
 
 
+def test_default_spreads_over_nodes_without_zones(workers, etcd):
+    zone = "topology.kubernetes.io/zone"
+    run("kubectl", "label", "nodes", "--all", f"{zone}-")
+    try:
+        # With small requests, the nodes' free resources do not spread the pods.
+        with etcd.step("install", 3):
+            etcd.helm("--set=server.resources.requests.cpu=1m,server.resources.requests.memory=1Mi")
+    finally:
+        for name in images.NODES:
+            run("kubectl", "label", "node", name, f"{zone}={name.replace('node', 'zone')}")
+    assert set(placement(etcd).values()) == set(images.NODES)
+
+
 def test_dead_node_with_local_volume(workers, etcd):
     local = {"provisioner": "kubernetes.io/no-provisioner", "volumeBindingMode": "WaitForFirstConsumer"}
     apply({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": "local"}, **local})

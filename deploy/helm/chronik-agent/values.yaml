@@ -200,5 +200,6 @@ imagePullPolicy: ""
 imagePullSecrets: []
 nodeSelector: {}
 tolerations: []
+# Unless this has a podAntiAffinity, the chart adds one that prefers separate nodes.
 affinity: {}
 priorityClassName: ""

@@ -18,6 +18,8 @@ spec:
   template:
     metadata: {labels: {app: nats}}
     spec:
+      topologySpreadConstraints:
+        - {topologyKey: kubernetes.io/hostname, maxSkew: 1, whenUnsatisfiable: ScheduleAnyway, labelSelector: {matchLabels: {app: nats}}}
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532

@@ -44,7 +44,11 @@ use crate::{
         Command, Handle, live_config::LiveConfig, peers_link::PeersLink, planner_link::PlannerLink,
     },
     http,
-    net::{advertise::Advertised, sockets::Sockets, transport},
+    net::{
+        advertise::{self, Advertised, ListenAddrs},
+        sockets::Sockets,
+        transport,
+    },
     operator::{
         Operator,
         repair::{history_store, reconciler::LocalServer},
@@ -484,14 +488,15 @@ fn create_handle(
 }
 
 async fn bind_listeners(config: &Config) -> Result<ClientListeners, AgentError> {
-    let mut listeners = http::bind(&config.http).await?;
-    if let Some(addr) = config.metrics {
+    let addrs = ListenAddrs::of(config, &advertise::interfaces()?);
+    let mut listeners = http::bind(&addrs.http).await?;
+    if let Some(addr) = addrs.metrics {
         listeners.push(http::bind_metrics(addr).await?);
     }
     Ok(ClientListeners {
         http: listeners,
         #[cfg(feature = "dns")]
-        dns: crate::dns::DnsServer::bind(config.dns).await?,
+        dns: crate::dns::DnsServer::bind(addrs.dns).await?,
     })
 }
 

@@ -7,7 +7,7 @@ use std::{
 
 use if_addrs::IfAddr;
 
-use crate::config::Advertise;
+use crate::config::{Advertise, Config, HttpAddr};
 
 /// An address of this host.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -161,19 +161,65 @@ pub fn choose(
     }
 }
 
-/// Returns the address to bind: `[::]` if `asked` is `0.0.0.0` on an IPv6-only host, otherwise `asked`. The IPv4 address
-/// of a container bridge does not count.
-pub fn bound_for(asked: SocketAddr, interfaces: &[InterfaceAddr]) -> SocketAddr {
+/// The addresses on which the agent listens. They are those of its flags, except that `0.0.0.0` becomes `[::]` if other
+/// hosts reach this one over IPv6.
+#[derive(Debug)]
+pub struct ListenAddrs {
+    /// For `--bind`.
+    pub gossip: SocketAddr,
+    /// For `--http`.
+    pub http: Vec<HttpAddr>,
+    /// For `--metrics`.
+    pub metrics: Option<SocketAddr>,
+    /// For `--dns`.
+    pub dns: Option<SocketAddr>,
+}
+
+impl ListenAddrs {
+    /// Returns the addresses for a host that has these `interfaces`.
+    pub fn of(config: &Config, interfaces: &[InterfaceAddr]) -> Self {
+        let bound = |asked| bound_for(asked, config.advertise.as_ref(), interfaces);
+        let http = config.http.iter().map(|addr| match addr {
+            HttpAddr::Tcp(asked) => HttpAddr::Tcp(bound(*asked)),
+            HttpAddr::Unix(_) => addr.clone(),
+        });
+
+        Self {
+            gossip: bound(config.bind),
+            http: http.collect(),
+            metrics: config.metrics.map(bound),
+            dns: config.dns.map(bound),
+        }
+    }
+}
+
+/// Returns the address to bind: `[::]` if `asked` is `0.0.0.0`, and `advertise` names IPv6 or the host has only IPv6.
+/// The IPv4 address of a container bridge does not count.
+fn bound_for(
+    asked: SocketAddr,
+    advertise: Option<&Advertise>,
+    interfaces: &[InterfaceAddr],
+) -> SocketAddr {
     if !asked.is_ipv4() || !asked.ip().is_unspecified() {
         return asked;
     }
 
+    let advertises_ipv6 = match advertise {
+        Some(Advertise::Addr(ip, _)) => ip.is_ipv6(),
+        Some(Advertise::Network(network, _)) => network.addr().is_ipv6(),
+        Some(Advertise::Interface(..)) | None => false,
+    };
+
     let dual_stack = SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), asked.port());
     let ipv4_rank = best_rank(interfaces, asked);
-
     // A lower rank is better.
     let is_ipv6_only = ipv4_rank >= Rank::Bridge && best_rank(interfaces, dual_stack) < ipv4_rank;
-    if is_ipv6_only { dual_stack } else { asked }
+
+    if advertises_ipv6 || is_ipv6_only {
+        dual_stack
+    } else {
+        asked
+    }
 }
 
 /// Returns the rank of the best address that a socket bound to `bound` can use.
@@ -226,7 +272,7 @@ pub fn moved(
         return None;
     }
 
-    let next = choose(asked, bound_for(bound, interfaces), interfaces).ok()?;
+    let next = choose(asked, bound_for(bound, asked, interfaces), interfaces).ok()?;
     let is_present = interfaces.iter().any(|addr| addr.ip == now.ip());
     let needs_replacement = !is_present || now.ip().is_loopback();
     let is_replacement = next.addr.ip() != now.ip() && !next.addr.ip().is_loopback();
@@ -567,11 +613,11 @@ mod tests {
         ]);
 
         assert_eq!(
-            bound_for(addr("0.0.0.0:7946"), &ipv6_only),
+            bound_for(addr("0.0.0.0:7946"), None, &ipv6_only),
             addr("[::]:7946")
         );
         assert_eq!(
-            bound_for(addr("127.0.0.1:7946"), &ipv6_only),
+            bound_for(addr("127.0.0.1:7946"), None, &ipv6_only),
             addr("127.0.0.1:7946"),
             "a specific address is kept"
         );
@@ -581,7 +627,7 @@ mod tests {
         let only_loopback = host(&[("lo", "127.0.0.1"), ("lo", "::1")]);
         for interfaces in [with_ipv4, only_loopback, vec![]] {
             assert_eq!(
-                bound_for(addr("0.0.0.0:7946"), &interfaces),
+                bound_for(addr("0.0.0.0:7946"), None, &interfaces),
                 addr("0.0.0.0:7946"),
                 "{interfaces:?}"
             );

@@ -10,7 +10,7 @@ use chronik_node::{
     agent,
     config::{Config, DEFAULT_GOSSIP_PORT, sources::Sources},
     config_summary::plan,
-    net::advertise,
+    net::advertise::{self, ListenAddrs},
     storage::{api_token::Token, key_file},
 };
 
@@ -79,7 +79,7 @@ fn check_config(config: &Config) -> ExitCode {
             );
         }
     };
-    let bound = advertise::bound_for(config.bind, &interfaces);
+    let bound = ListenAddrs::of(config, &interfaces).gossip;
     let advertised = advertise::choose(config.advertise.as_ref(), bound, &interfaces);
     let advertised_addr = match &advertised {
         Ok(advertised) => advertised.addr,

@@ -23,9 +23,15 @@
 {{- $_ = set $pod.metadata "annotations" (merge $pod.metadata.annotations .Values.podAnnotations $evictable) }}
 {{- with include "chronik.pullSecrets" . | fromJsonArray }}{{ $_ = set $pod.spec "imagePullSecrets" . }}{{ end }}
 {{- $minDomains := (include "chronik.installation" . | fromJson).minDomains }}
-{{- range $key, $value := pick .Values "nodeSelector" "tolerations" "affinity" "priorityClassName" }}
+{{- range $key, $value := pick .Values "nodeSelector" "tolerations" "priorityClassName" }}
   {{- if $value }}{{ $_ = set $pod.spec $key $value }}{{ end }}
 {{- end }}
+{{- /* The scheduler ignores every ScheduleAnyway constraint on a node that has no zone label, so this spreads the pods there. */}}
+{{- $sameNode := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (include "chronik.selector" . | fromYaml)) }}
+{{- $apart := dict "preferredDuringSchedulingIgnoredDuringExecution" (list (dict "weight" 100 "podAffinityTerm" $sameNode)) }}
+{{- $affinity := deepCopy (.Values.affinity | default dict) }}
+{{- if not (hasKey $affinity "podAntiAffinity") }}{{ $_ = set $affinity "podAntiAffinity" $apart }}{{ end }}
+{{- $_ = set $pod.spec "affinity" $affinity }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:

@@ -14,7 +14,7 @@ use crate::{
     },
     config::Config,
     net::{
-        advertise::{self, AdvertiseError, Advertised, InterfaceAddr},
+        advertise::{self, AdvertiseError, Advertised, InterfaceAddr, ListenAddrs},
         outer_address::{self, OwnNetworks},
         sockets::{self, Sockets},
     },
@@ -47,7 +47,7 @@ pub(crate) async fn bind_gossip(
     hints: &AddressHints,
 ) -> Result<GossipBinding, AgentError> {
     let interfaces = advertise::interfaces()?;
-    let sockets = sockets::bind(advertise::bound_for(config.bind, &interfaces)).await?;
+    let sockets = sockets::bind(ListenAddrs::of(config, &interfaces).gossip).await?;
     let bound = sockets.addr;
     let mut rng = StdRng::from_rng(&mut system_rng());
 

@@ -10,7 +10,7 @@ use super::cloud_tags;
 use crate::{
     config::{Config, DEFAULT_GOSSIP_PORT},
     handle::{Handle, live_config::LiveConfig},
-    net::advertise,
+    net::advertise::{self, ListenAddrs},
     retry_join::{ProviderPoller, SeedUpdate},
 };
 
@@ -34,11 +34,11 @@ pub(crate) fn create_pollers(
     Ok(pollers)
 }
 
-/// Returns the address families that the gossip socket reaches, if it is bound now. On an IPv6-only host, they differ from
-/// those of `--bind`.
+/// Returns the address families that the gossip socket reaches, if it is bound now. They may differ from those of
+/// `--bind`.
 pub(crate) fn reach(config: &Config) -> Reach {
     let interfaces = advertise::interfaces().unwrap_or_default();
-    Reach::of(advertise::bound_for(config.bind, &interfaces))
+    Reach::of(ListenAddrs::of(config, &interfaces).gossip)
 }
 
 /// Polls all seed providers until the agent stops.
