@@ -41,8 +41,8 @@ metadata:
 rules:
   # To discover the other agents.
   - {apiGroups: [""], resources: [pods], verbs: [list, watch]}
-  # To follow the number of replicas.
-  - {apiGroups: [apps], resources: [statefulsets/scale], resourceNames: ["etcd"], verbs: [get]}
+  # To follow the replicas and their ordinals. An agent of 0.9.0 reads the scale instead.
+  - {apiGroups: [apps], resources: [statefulsets, statefulsets/scale], resourceNames: ["etcd"], verbs: [get]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -150,6 +150,15 @@ spec:
           labelSelector:
             matchLabels:
               app: "etcd"
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+          - podAffinityTerm:
+              labelSelector:
+                matchLabels:
+                  app: etcd
+              topologyKey: kubernetes.io/hostname
+            weight: 100
       containers:
       - command:
         - /chronik-agent/bin/chronik-agent

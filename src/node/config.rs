@@ -136,7 +136,7 @@ impl Config {
             state_dir: state_dir(&flags, host)?,
             retry_join: retry_join(&flags)?,
             replace_failed: replace_failed(&flags),
-            admission: admission(&flags, &node_name),
+            admission: admission(&flags, &node_name, host),
             ignored_variables: unknown_variables::unknown_variables(&host.variables)
                 .map(str::to_owned)
                 .collect(),
@@ -336,7 +336,7 @@ fn check_recovery(flags: &ConfigBuilder) -> Result<(), ConfigError> {
 ///
 /// In a StatefulSet, only the first `--bootstrap-expect` pods bootstrap. Later ones could otherwise form a second cluster
 /// while the first have no address yet.
-fn admission(flags: &ConfigBuilder, node: &NodeName) -> BootstrapPolicy {
+fn admission(flags: &ConfigBuilder, node: &NodeName, host: &Host) -> BootstrapPolicy {
     if let Some(id) = flags.cluster_id {
         return BootstrapPolicy::Only(id);
     }
@@ -346,8 +346,9 @@ fn admission(flags: &ConfigBuilder, node: &NodeName) -> BootstrapPolicy {
         .as_ref()
         .and_then(|name| pod_ordinal(node.as_str(), name));
     let is_later_pod = ordinal
+        .map(|ordinal| ordinal.saturating_sub(host.start_ordinal))
         .zip(flags.bootstrap_expect)
-        .is_some_and(|(ordinal, expected)| ordinal >= expected.get().into());
+        .is_some_and(|(position, expected)| position >= expected.get().into());
 
     if flags.join_only || is_later_pod {
         BootstrapPolicy::JoinOnly
@@ -368,6 +369,7 @@ mod tests {
             xdg_state_home: None,
             home,
             variables: vec![],
+            start_ordinal: 0,
         }
     }
 
@@ -401,6 +403,30 @@ mod tests {
             BootstrapPolicy::Found,
             "the agent may found a new cluster"
         );
+    }
+
+    #[test]
+    fn first_pods_from_the_start_ordinal_may_bootstrap() {
+        for (pod, start_ordinal, expected) in [
+            ("db-2", 0, BootstrapPolicy::Found),
+            ("db-3", 0, BootstrapPolicy::JoinOnly),
+            ("db-3", 1, BootstrapPolicy::Found),
+            ("db-4", 1, BootstrapPolicy::JoinOnly),
+        ] {
+            let options = Options::from_flags([("statefulset", "db"), ("bootstrap-expect", "3")]);
+            let mut flags = ConfigBuilder::default();
+            options.apply_to(&mut flags).unwrap();
+            let host = Host {
+                start_ordinal,
+                ..host()
+            };
+
+            assert_eq!(
+                admission(&flags, &pod.parse().unwrap(), &host),
+                expected,
+                "{pod} from {start_ordinal}"
+            );
+        }
     }
 
     #[test]

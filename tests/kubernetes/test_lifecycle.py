@@ -220,6 +220,17 @@ def test_sidecar_in_another_statefulset(nats):
 
 
 @nightly
+def test_start_ordinal(nats):
+    run("kubectl", "apply", "--filename=deploy/helm/examples/nats-statefulset.yaml")
+    run("kubectl", "patch", "statefulset", "nats", '--patch={"spec": {"ordinals": {"start": 3}}}')
+    nats.follow_guide("Add the agent to your own StatefulSet")
+    eventually("the pods", lambda: nats.is_settled(3), 300)
+
+    assert set(nats.pods()) == {"nats-3", "nats-4", "nats-5"}
+    assert "not being scaled down" in nats.agent(5, "leave", "--if-scaled-down")
+
+
+@nightly
 def test_chronik_preset(chronik):
     with chronik.step("install Chronik", 3):
         chronik.follow_guide("Kubernetes", "docs/how-to/chronik.md")

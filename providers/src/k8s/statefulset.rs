@@ -1,6 +1,6 @@
-//! Reads the desired number of replicas of a StatefulSet, and moves its rollout past a pod that cannot become ready.
+//! Reads which pods a StatefulSet should have, and moves its rollout past a pod that cannot become ready.
 
-use std::fmt;
+use std::{fmt, ops::Range};
 
 use kube::{
     Api, Client,
@@ -27,31 +27,26 @@ impl StatefulSet {
         }
     }
 
-    /// Asks the API server for the desired number of replicas.
+    /// Asks the API server for the ordinals of the desired pods.
     ///
     /// # Errors
     /// Returns a one-line message that says what failed and how to fix it.
-    pub async fn replicas(&mut self) -> Result<u32, DiscoverError> {
+    pub async fn ordinals(&mut self) -> Result<Range<u32>, DiscoverError> {
         let (client, api) = self.connect().await?;
         let access = Access {
             verb: "get",
-            resource: "statefulsets/scale",
+            resource: "statefulsets",
             namespace: client.default_namespace(),
         };
-        let scale = access.request(api.get_scale(&self.name)).await?;
+        let set = access.request(api.get(&self.name)).await?;
         self.client = Some(client);
-
-        // The API server omits a value of zero.
-        Ok(scale
-            .spec
-            .and_then(|spec| spec.replicas?.try_into().ok())
-            .unwrap_or(0))
+        Ok(ordinals(&set))
     }
 
     /// Deletes the pod with this ordinal if a rolling update has yet to replace it. Returns true if it did.
     ///
     /// # Errors
-    /// As for [`Self::replicas`].
+    /// As for [`Self::ordinals`].
     pub async fn delete_if_outdated(&mut self, ordinal: u32) -> Result<bool, DiscoverError> {
         let (client, api) = self.connect().await?;
         let access = |verb, resource| Access {
@@ -104,6 +99,18 @@ impl StatefulSet {
     }
 }
 
+fn ordinals(set: &DynamicObject) -> Range<u32> {
+    // The API server may omit a value of zero.
+    let number = |path| {
+        let value = set.data.pointer(path);
+        let number = value.and_then(|value| value.as_u64()?.try_into().ok());
+        number.unwrap_or(0)
+    };
+
+    let start: u32 = number("/spec/ordinals/start");
+    start..start.saturating_add(number("/spec/replicas"))
+}
+
 /// Tells whether a rolling update has yet to replace `pod`. Returns `None` with the strategy `OnDelete`, which has no
 /// partition, or if the revisions cannot be compared.
 fn is_outdated(set: &DynamicObject, pod: &DynamicObject, ordinal: u32) -> Option<bool> {
@@ -116,7 +123,9 @@ fn is_outdated(set: &DynamicObject, pod: &DynamicObject, ordinal: u32) -> Option
     let pod_revision = labels.get("controller-revision-hash")?;
 
     let is_status_current = status["observedGeneration"].as_i64() == set.metadata.generation;
-    let is_part_of_rollout = u64::from(ordinal) >= partition;
+    // The partition counts from the start ordinal.
+    let position = ordinal.checked_sub(ordinals(set).start)?;
+    let is_part_of_rollout = u64::from(position) >= partition;
     if !is_status_current || !is_part_of_rollout {
         return Some(false);
     }
@@ -134,6 +143,24 @@ mod tests {
     use serde_json::{from_value, json};
 
     use super::*;
+
+    #[test]
+    fn ordinals_and_the_partition_count_from_the_start_ordinal() {
+        let set = |spec| -> DynamicObject {
+            let status = json!({"updateRevision": "new"});
+            from_value(json!({"metadata": {}, "spec": spec, "status": status})).unwrap()
+        };
+        let pod = from_value(json!({"metadata": {"labels": {"controller-revision-hash": "old"}}}))
+            .unwrap();
+        let strategy = json!({"rollingUpdate": {"partition": 2}});
+        let from_five =
+            set(json!({"replicas": 3, "ordinals": {"start": 5}, "updateStrategy": strategy}));
+
+        assert_eq!(ordinals(&set(json!({"replicas": 3}))), 0..3);
+        assert_eq!(ordinals(&from_five), 5..8);
+        assert_eq!(is_outdated(&from_five, &pod, 6), Some(false));
+        assert_eq!(is_outdated(&from_five, &pod, 7), Some(true));
+    }
 
     /// A rolling update replaces the pods of another revision whose ordinal is at least its partition.
     #[test]

@@ -67,6 +67,8 @@ async fn run_until_left(
     let mut signals = Signals::catch()?;
     fd_limit::raise();
     let (config, sources) = persistent_tags::restore(config, sources);
+    #[cfg(feature = "k8s")]
+    let (config, sources) = super::configuration::start_ordinal::apply(config, sources).await;
     let (mut reloader, configuration) = ConfigReloader::new(config, sources, levels)?;
 
     let mut hints = AddressHints::default();

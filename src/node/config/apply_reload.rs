@@ -3,8 +3,8 @@
 use chronik_servers::ServerFlag;
 
 use super::{
-    Config, admission, error::ConfigError, flags::FLAGS, parsed_settings::ConfigBuilder,
-    replace_failed, retry_join, runtime_config_change::Change, validate,
+    Config, error::ConfigError, flags::FLAGS, parsed_settings::ConfigBuilder, replace_failed,
+    retry_join, runtime_config_change::Change, validate,
 };
 
 impl Config {
@@ -55,7 +55,7 @@ impl Config {
             state_dir: self.state_dir.clone(),
             retry_join: retry_join(&flags)?,
             replace_failed: replace_failed(&flags),
-            admission: admission(&flags, &self.node_name),
+            admission: self.admission,
             ignored_variables: self.ignored_variables.clone(),
             origins,
             flags,

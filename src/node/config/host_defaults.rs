@@ -15,6 +15,8 @@ pub struct Host {
     pub home: Option<PathBuf>,
     /// Names of all non-empty environment variables.
     pub variables: Vec<String>,
+    /// The ordinal of the first pod of this pod's StatefulSet. It is 0 until the agent has asked Kubernetes.
+    pub start_ordinal: u32,
 }
 
 impl Host {
@@ -37,6 +39,7 @@ impl Host {
                 .filter(|(_, value)| !value.is_empty())
                 .map(|(name, _)| name.to_string_lossy().into_owned())
                 .collect(),
+            start_ordinal: 0,
         }
     }
 

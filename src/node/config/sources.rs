@@ -114,6 +114,14 @@ impl Sources {
         warnings
     }
 
+    /// Returns a copy for a pod whose StatefulSet begins with this ordinal.
+    #[cfg(feature = "k8s")]
+    pub(crate) fn with_start_ordinal(&self, start: u32) -> Self {
+        let mut sources = self.clone();
+        sources.host.start_ordinal = start;
+        sources
+    }
+
     /// Returns a copy with the config file read again, and logs its warnings. A pipe is not read again.
     ///
     /// # Errors

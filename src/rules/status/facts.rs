@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeSet,
     net::SocketAddr,
+    ops::Range,
     time::{Duration, Instant},
 };
 
@@ -105,8 +106,8 @@ pub struct Settings {
     pub has_providers: bool,
     /// False for `--replace-failed never`.
     pub repairs: bool,
-    /// The name of the StatefulSet, and its last known replicas.
-    pub statefulset: Option<(String, u32)>,
+    /// The name of the StatefulSet, and the last known ordinals of its desired pods.
+    pub statefulset: Option<(String, Range<u32>)>,
 }
 
 /// The kind of the local server, and the result of its latest poll.

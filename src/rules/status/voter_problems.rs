@@ -527,7 +527,7 @@ fn successor_advice(situation: &Situation<'_>, voter: &VoterState) -> Option<Adv
 /// away without leaving the cluster. `pod` is the voter to check, or `None` for any voter. The advised size brings back
 /// every voter's pod.
 pub(super) fn scale_up(situation: &Situation<'_>, pod: Option<&str>) -> Option<Advice> {
-    let (statefulset, replicas) = situation.facts.settings.statefulset.as_ref()?;
+    let (statefulset, desired) = situation.facts.settings.statefulset.as_ref()?;
     let last = situation
         .voters
         .iter()
@@ -538,7 +538,7 @@ pub(super) fn scale_up(situation: &Situation<'_>, pod: Option<&str>) -> Option<A
         None => last,
     };
 
-    let is_scaled_away = ordinal >= *replicas;
+    let is_scaled_away = ordinal >= desired.end;
     if !is_scaled_away || situation.phase == Phase::Quorate {
         return None;
     }
@@ -546,7 +546,7 @@ pub(super) fn scale_up(situation: &Situation<'_>, pod: Option<&str>) -> Option<A
     Some(Advice::Text(format!(
         "run `kubectl scale statefulset {statefulset} --replicas {}`, because the cluster can \
          shrink only while it has a quorum",
-        last.saturating_add(1)
+        last.saturating_add(1).saturating_sub(desired.start)
     )))
 }
 

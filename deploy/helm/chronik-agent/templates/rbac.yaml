@@ -13,13 +13,13 @@ metadata:
 rules:
   # To discover the other agents.
   - {apiGroups: [""], resources: [pods], verbs: [list, watch]}
-  # To follow the number of replicas.
-  - {apiGroups: [apps], resources: [statefulsets/scale], resourceNames: [{{ quote $name }}], verbs: [get]}
+  # To follow the replicas and their ordinals. An agent of 0.9.0 reads the scale instead.
+  - {apiGroups: [apps], resources: [statefulsets, statefulsets/scale], resourceNames: [{{ quote $name }}], verbs: [get]}
   {{- if include "chronik.store" . }}
+  {{- $start := lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "spec" "ordinals" "start" 0 }}
   {{- $pods := list }}
-  {{- range max (include "chronik.replicas" .) .Values.bootstrapExpect | int | until }}{{ $pods = append $pods (print $name "-" .) }}{{ end }}
+  {{- range max (include "chronik.replicas" .) .Values.bootstrapExpect | int | until }}{{ $pods = append $pods (print $name "-" (add $start .)) }}{{ end }}
   # An empty pod that its store holds back never becomes ready, so it does not wait for its turn in a rollout.
-  - {apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ quote $name }}], verbs: [get]}
   - {apiGroups: [""], resources: [pods], resourceNames: {{ toJson $pods }}, verbs: [get, delete]}
   {{- end }}
 ---

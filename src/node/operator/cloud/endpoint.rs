@@ -29,15 +29,15 @@ pub(crate) async fn get(State(api): State<Api>, uri: Uri) -> Result<Response, Pr
         return Err(Problem::conflict(&"this agent has no --statefulset"));
     };
 
-    let replicas = ReplicaReader::new(name).read().await;
-    let replicas = replicas.map_err(|error| Problem::new(StatusCode::BAD_GATEWAY, error))?;
+    let desired = ReplicaReader::new(name).read().await;
+    let desired = desired.map_err(|error| Problem::new(StatusCode::BAD_GATEWAY, error))?;
 
-    // Kubernetes keeps the pods whose ordinals are below `replicas`. Scaling to zero only stops the cluster, so every
-    // server stays a member.
+    // Scaling to zero only stops the cluster, so every server stays a member.
     let ordinal = pod_ordinal(config.node_name.as_str(), name);
-    let scaled_down = replicas > 0 && ordinal.is_some_and(|ordinal| ordinal >= replicas);
+    let scaled_down =
+        !desired.is_empty() && ordinal.is_some_and(|ordinal| !desired.contains(&ordinal));
     Ok(ok_response(json(&StatefulSetStatus {
-        replicas,
+        replicas: desired.end - desired.start,
         scaled_down,
     })))
 }

@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::Range,
     sync::Arc,
     time::Instant,
 };
@@ -69,14 +70,19 @@ impl Cloud {
 
     /// Returns the number of voters that the StatefulSet and `limit` (`--voters`) allow.
     pub(crate) fn desired_voters(&self, limit: Option<VoterCount>) -> Option<VoterCount> {
-        statefulset::desired_voters(self.get().replicas, limit)
+        let replicas = self
+            .get()
+            .ordinals
+            .as_ref()
+            .map(|pods| pods.end - pods.start);
+        statefulset::desired_voters(replicas, limit)
     }
 }
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct CloudState {
-    /// The last known replicas of the `--statefulset`, other than zero.
-    pub(crate) replicas: Option<u32>,
+    /// The last known ordinals of the desired pods of the `--statefulset`. They are never empty.
+    pub(crate) ordinals: Option<Range<u32>>,
     pub(crate) terminations: Terminations,
     pub(crate) inventory: Option<Inventory>,
     /// The number of the last request for an inventory that has failed.

@@ -1,6 +1,6 @@
 //! Derives the desired number of voters from the replicas of a Kubernetes StatefulSet (`--statefulset`).
 
-use std::time::Duration;
+use std::{ops::Range, time::Duration};
 
 #[cfg(feature = "k8s")]
 use chronik_providers::StatefulSet;
@@ -10,7 +10,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval between requests while they fail, so that the agents do not burden an API server that is recovering.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
-/// A source of the StatefulSet's desired number of replicas.
+/// A source of the ordinals of the StatefulSet's desired pods.
 #[derive(Debug)]
 pub(crate) struct ReplicaReader {
     #[cfg(feature = "k8s")]
@@ -25,8 +25,8 @@ impl ReplicaReader {
         }
     }
 
-    pub(crate) async fn read(&mut self) -> Result<u32, String> {
-        Box::pin(self.statefulset.replicas())
+    pub(crate) async fn read(&mut self) -> Result<Range<u32>, String> {
+        Box::pin(self.statefulset.ordinals())
             .await
             .map_err(|error| error.message)
     }
@@ -38,14 +38,14 @@ impl ReplicaReader {
         Self {}
     }
 
-    pub(crate) fn read(&mut self) -> impl Future<Output = Result<u32, String>> {
+    pub(crate) fn read(&mut self) -> impl Future<Output = Result<Range<u32>, String>> {
         std::future::ready(Err("this build lacks the `k8s` feature".to_owned()))
     }
 }
 
-/// Passes on the replicas after each poll, unless they are zero. While the API server cannot be reached, the last known
+/// Passes on the ordinals after each poll, unless there are none. While the API server cannot be reached, the last known
 /// value applies. Without a `name` (`--statefulset`), it does nothing and never returns.
-pub(crate) async fn watch(name: Option<String>, publish: impl Fn(u32)) -> ! {
+pub(crate) async fn watch(name: Option<String>, publish: impl Fn(Range<u32>)) -> ! {
     let Some(name) = name else {
         std::future::pending::<!>().await;
     };
@@ -57,9 +57,9 @@ pub(crate) async fn watch(name: Option<String>, publish: impl Fn(u32)) -> ! {
         let has_changed = previous.as_ref() != Some(&result);
         if has_changed {
             match &result {
-                Ok(replicas) => tracing::info!(
+                Ok(ordinals) => tracing::info!(
                     statefulset = name,
-                    replicas,
+                    replicas = ordinals.len(),
                     "read the StatefulSet's replicas"
                 ),
                 Err(error) => tracing::warn!(
@@ -71,8 +71,10 @@ pub(crate) async fn watch(name: Option<String>, publish: impl Fn(u32)) -> ! {
         }
 
         // Scaling to zero stops the cluster, and does not shrink it.
-        if let Ok(replicas @ 1..) = result {
-            publish(replicas);
+        if let Ok(ordinals) = &result
+            && !ordinals.is_empty()
+        {
+            publish(ordinals.clone());
         }
 
         let interval = if result.is_ok() {

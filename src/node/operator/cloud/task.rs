@@ -7,9 +7,9 @@ use crate::handle::{Handle, live_config::LiveConfig};
 /// Auto Scaling group's hooks and health reports, and ask the platform which hosts exist and which are gone.
 pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) {
     let name = configuration.now().config.statefulset.clone();
-    let replicas = statefulset::watch(name, |replicas| {
+    let replicas = statefulset::watch(name, |ordinals| {
         let cloud = &handle.operator.cloud;
-        cloud.state.update(|state| state.replicas = Some(replicas));
+        cloud.state.update(|state| state.ordinals = Some(ordinals));
     });
 
     #[cfg(feature = "aws")]

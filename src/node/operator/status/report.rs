@@ -122,7 +122,10 @@ impl Sources<'_> {
                 platform: platform::current(),
                 has_providers: !snapshot.discovery.providers.is_empty(),
                 repairs: !inputs.is_repair_off,
-                statefulset: inputs.statefulset.clone().zip(state.cloud.get().replicas),
+                statefulset: inputs
+                    .statefulset
+                    .clone()
+                    .zip(state.cloud.get().ordinals.clone()),
             },
             standalone: self.standalone_problems(),
         })
