@@ -221,10 +221,14 @@ impl<'a> ActiveClusters<'a> {
         };
 
         // A listed agent may have migrated to a new id since, or another agent may have taken over its server.
+        let mut agents = BTreeSet::from_iter(voters.iter().filter_map(|voter| voter.id));
         for voter in &mut voters {
             if let Some(listed_id) = voter.id {
                 let migrated_id = self.authority.former_ids().voter(listed_id);
-                voter.id = Some(self.authority.current_agent_of(migrated_id, id, is_alive));
+                let agent = self.authority.current_agent_of(migrated_id, id, is_alive);
+                // A server id that is derived from a host's address can recur, and no agent has two votes for that.
+                let is_counted = selection.list.is_none() && !agents.insert(agent);
+                voter.id = Some(if is_counted { migrated_id } else { agent });
             }
         }
 

@@ -401,6 +401,24 @@ fn stray_files_do_not_take_the_seat_of_a_joiner() {
     assert_eq!(place(&look(&mut group, joiner).unwrap()), place(&answer));
 }
 
+/// Two hosts that have swapped their addresses derive the same id for servers that present none.
+#[test]
+fn voter_with_a_missing_voters_server_id_counts_once() {
+    let [missing, survivor, _] = FOUNDERS;
+    let mut group = with_data(default_group(0));
+    let report = SeatReport {
+        report: server_report(&group, missing, Data::Present),
+        identity: None,
+        is_start: false,
+    };
+    send(&mut group, survivor, report).unwrap();
+
+    group.power_off(&[missing]);
+    group.run_for(30 * SECOND);
+
+    assert_eq!(group.cluster.world.quorum(survivor).voters_alive, 2);
+}
+
 /// Starts an empty server, as a launcher does.
 fn join(group: &mut Group, host: HostIndex) -> Result<Peers, NoPeers> {
     let answer = start(group, host, None)?;
