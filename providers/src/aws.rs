@@ -50,6 +50,7 @@ pub use self::{
 };
 use crate::{
     discover::{Cadence, Discover, InstanceState, ListKind, Presence},
+    host_state::HostState,
     registration::{Registration, Source},
     seeds::{DiscoverError, FailureKind, Seeds},
     spec::error::SpecError,
@@ -398,14 +399,11 @@ impl Discover for Provider {
 
         let mut states = BTreeMap::new();
         for (id, name) in names {
-            let state = if name == InstanceStateName::Running {
-                InstanceState::Running
-            } else if name == InstanceStateName::ShuttingDown {
-                InstanceState::ShuttingDown
-            } else if name == InstanceStateName::Terminated {
-                InstanceState::Terminated
-            } else {
-                InstanceState::Exists
+            let state = match HostState::of(NAME, name.as_str()) {
+                _ if name == InstanceStateName::ShuttingDown => InstanceState::ShuttingDown,
+                HostState::Running => InstanceState::Running,
+                HostState::Terminated => InstanceState::Terminated,
+                HostState::NotRunning | HostState::Unknown => InstanceState::Exists,
             };
             states.insert(id, state);
         }

@@ -47,6 +47,11 @@ pub trait Discover: Send + Sync {
         false
     }
 
+    /// Returns where the provider looks, if its spec leaves that to the host, as with a pod's own namespace.
+    async fn implied_place(&self) -> Option<String> {
+        None
+    }
+
     /// Looks up instances by [`Instance::id`](crate::Instance::id), whether or not they still match the spec. An id that is missing from the
     /// result is [`Presence::Unknown`].
     ///

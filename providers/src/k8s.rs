@@ -13,7 +13,7 @@ use std::{
     num::NonZeroU16,
     path::PathBuf,
     sync::{Arc, OnceLock},
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
 use async_trait::async_trait;
@@ -27,6 +27,7 @@ use self::{
 use crate::{
     discover::{Cadence, Discover, ListKind, Presence},
     expand_path::expand_path,
+    host_state::LOST_POD,
     registration::{Registration, Source},
     seeds::{DiscoverError, Seeds},
     spec::{
@@ -147,6 +148,16 @@ impl Discover for Provider {
         CADENCE
     }
 
+    async fn implied_place(&self) -> Option<String> {
+        let query = &self.spec.query;
+        if query.namespace.is_some() {
+            return None;
+        }
+
+        let client = client::connect(query.kubeconfig.as_deref()).await.ok()?;
+        Some(client.default_namespace().to_owned())
+    }
+
     /// Any UID that the namespace lacks is gone, even one from another cluster. That is too weak for
     /// [`Discover::confirms_termination`].
     async fn presence(&self, ids: &[String]) -> Result<BTreeMap<String, Presence>, DiscoverError> {
@@ -197,6 +208,12 @@ fn pending(pods: &BTreeMap<String, Pod>) -> Vec<String> {
 /// Returns the addresses of the pods that have one. A pod that has ended is skipped, because its address may have been
 /// given to another pod.
 fn seeds(pods: &BTreeMap<String, Pod>, host_network: bool, port: u16) -> Seeds {
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "Kubernetes dates a deletion by the wall clock"
+    )]
+    let now = SystemTime::now();
+
     let mut seeds = Seeds::default();
     for pod in pods.values().filter(|pod| !pod.has_ended()) {
         let ip = if host_network { pod.host_ip } else { pod.ip };
@@ -205,10 +222,14 @@ fn seeds(pods: &BTreeMap<String, Pod>, host_network: bool, port: u16) -> Seeds {
         };
 
         let addr = SocketAddr::new(ip, port);
-        let previous = seeds.instances.insert(addr, pod.instance.clone());
-        if previous.is_none() {
+        let instance = pod.instance_at(now);
+        if !seeds.instances.contains_key(&addr) {
             seeds.addrs.push(addr);
+        } else if instance.state == LOST_POD {
+            // Another pod has its address by now.
+            continue;
         }
+        seeds.instances.insert(addr, instance);
     }
     seeds
 }
@@ -258,6 +279,26 @@ mod tests {
 
         let warnings = pending(&pods);
         assert_eq!(warnings, ["the pod unscheduled has no address yet"]);
+    }
+
+    #[test]
+    fn pod_is_lost_once_it_is_not_ready_and_past_its_deletion_time() {
+        for (deleted, is_ready, expected) in [
+            (Some("2020-01-01T00:00:00Z"), "False", LOST_POD),
+            (Some("2020-01-01T00:00:00Z"), "True", "Running"),
+            (Some("2999-01-01T00:00:00Z"), "False", "Running"),
+            (None, "False", "Running"),
+        ] {
+            let conditions = json!([{"type": "Ready", "status": is_ready}]);
+            let pod = parse_pod(json!({
+                "metadata": {"uid": "u", "deletionTimestamp": deleted},
+                "status": {"phase": "Running", "podIP": "10.1.0.1", "conditions": conditions},
+            }));
+
+            let found = seeds(&[("pod".to_owned(), pod)].into(), false, 7946);
+
+            assert_eq!(found.instances[&found.addrs[0]].state, expected);
+        }
     }
 
     fn addr_strings(seeds: &Seeds) -> Vec<String> {

@@ -27,6 +27,7 @@ mod file;
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]
 pub mod fuzzing;
+mod host_state;
 #[cfg(feature = "k8s")]
 mod k8s;
 #[cfg(feature = "mdns")]
@@ -56,6 +57,7 @@ pub use crate::{
     custom::Options,
     discover::{Cadence, Discover, InstanceState, ListKind, Presence, TerminationNotice},
     expand_path::expand_path,
+    host_state::HostState,
     registry::{Registry, Spec},
     seeds::{Coverage, DiscoverError, FailureKind, Instance, Seeds},
     spec::{error::SpecError, pairs::GrammarFault},

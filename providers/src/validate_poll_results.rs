@@ -152,6 +152,10 @@ impl Discover for ValidatingProvider {
         self.provider.confirms_termination()
     }
 
+    async fn implied_place(&self) -> Option<String> {
+        self.provider.implied_place().await
+    }
+
     async fn presence(&self, ids: &[String]) -> Result<BTreeMap<String, Presence>, DiscoverError> {
         self.limit(self.provider.presence(ids)).await
     }

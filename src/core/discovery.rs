@@ -3,6 +3,7 @@
 //! The caller passes each [`PollResult`] to that provider's [`ProviderSeeds`], and then all of those to the machine.
 //! A failed or partial lookup is never evidence that a host is gone.
 
+mod listed_host;
 mod provider_seeds;
 
 use std::{
@@ -12,9 +13,11 @@ use std::{
     time::Instant,
 };
 
+pub(crate) use self::listed_host::ListedHost;
 use self::provider_seeds::LastPoll;
-pub use self::provider_seeds::{
-    Gap, LaunchedInstance, Listing, PollResult, ProviderSeeds, ProviderTraits,
+pub use self::{
+    listed_host::{PlatformHost, Power},
+    provider_seeds::{Gap, LaunchedInstance, Listing, PollResult, ProviderSeeds, ProviderTraits},
 };
 use crate::{
     bootstrap::{SeedCoverage, SeedListing},
@@ -102,6 +105,15 @@ impl Discovery {
             }
         }
         Some(listed)
+    }
+
+    /// Describes the host at the seed `addr`. Of several providers, one that does not call it stopped counts.
+    pub(crate) fn host_at(&self, addr: SocketAddr) -> ListedHost<'_> {
+        let hosts = self.providers.iter().filter_map(|it| it.host_at(addr));
+        ListedHost {
+            addr,
+            host: hosts.min_by_key(|host| host.power),
+        }
     }
 
     pub(crate) fn has_inventory(&self) -> bool {

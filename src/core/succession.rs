@@ -80,7 +80,7 @@ pub use self::{
     creator::Asker,
     data_problem::DataProblem,
     departures::is_retirement_known,
-    evidence::{Consequence, Departure, digest},
+    evidence::{Consequence, Departure, Host, digest},
     identity::{DataIdentity, RecordAs, Refusal, RefusalKind, SeatReport},
     intent::{Participation, SuccessionRequest},
     inventory::{Inventory, InventoryRequest},
@@ -1005,7 +1005,8 @@ impl Succession {
         self.departures = match self.policy(view) {
             Some(policy) if self.is_voter() && self.may_vote(view) => {
                 let timeout = self.intent.replace_after;
-                self.departures.assess(&policy, view, timeout, now)
+                let scope = self.own_scope(view.membership);
+                self.departures.assess(scope, &policy, view, timeout, now)
             }
             Some(_) | None => Departures::default(),
         };

@@ -9,13 +9,18 @@ use std::{
 };
 
 use chronik_core::{
-    discovery::{Gap, LaunchedInstance, Listing, PollResult, ProviderSeeds, ProviderTraits},
+    discovery::{
+        Gap, LaunchedInstance, Listing, PlatformHost, PollResult, Power, ProviderSeeds,
+        ProviderTraits,
+    },
     escape::shown,
     node::TagKey,
     poll_schedule::{Poll, PollIntervals, PollOutcome, PollSchedule, PollView},
 };
 use chronik_os::clock::now;
-use chronik_providers::{Cadence, Coverage, Discover, DiscoverError, FailureKind, ListKind, Seeds};
+use chronik_providers::{
+    Cadence, Coverage, Discover, DiscoverError, FailureKind, HostState, ListKind, Seeds,
+};
 use tokio::{
     sync::mpsc,
     time::{sleep, sleep_until},
@@ -241,7 +246,8 @@ impl ProviderPoller {
         // This makes `wait_for_next_poll` send the new report.
         self.report.next = None;
 
-        Arc::make_mut(&mut self.seeds).handle_poll(poll_result(&answer, about), began);
+        let result = poll_result(self.report.provider, &answer, about);
+        Arc::make_mut(&mut self.seeds).handle_poll(result, began);
         let outcome = match answer {
             Ok(mut seeds) => {
                 seeds
@@ -370,14 +376,18 @@ impl ProviderPoller {
 }
 
 /// Converts a provider's answer to the core's type.
-fn poll_result(answer: &Result<Seeds, DiscoverError>, about: &AgentStartupInfo) -> PollResult {
+fn poll_result(
+    provider: &str,
+    answer: &Result<Seeds, DiscoverError>,
+    about: &AgentStartupInfo,
+) -> PollResult {
     let lookup = match answer {
         Ok(lookup) => lookup,
         Err(error) if error.kind == FailureKind::Absent => return PollResult::Absent,
         Err(_) => return PollResult::Failed,
     };
 
-    let listing = listing(lookup, about);
+    let listing = listing(provider, lookup, about);
     match lookup.coverage {
         Coverage::Complete => PollResult::Complete(listing),
         Coverage::Unresolved => PollResult::Partial(listing, Gap::Unresolved),
@@ -385,7 +395,7 @@ fn poll_result(answer: &Result<Seeds, DiscoverError>, about: &AgentStartupInfo) 
     }
 }
 
-fn listing(lookup: &Seeds, about: &AgentStartupInfo) -> Listing {
+fn listing(provider: &str, lookup: &Seeds, about: &AgentStartupInfo) -> Listing {
     let instances = &lookup.instances;
     let mut running = BTreeMap::new();
     for (addr, instance) in instances {
@@ -405,10 +415,30 @@ fn listing(lookup: &Seeds, about: &AgentStartupInfo) -> Listing {
 
     Listing {
         addrs: lookup.addrs.clone(),
+        hosts: platform_hosts(provider, lookup),
         running,
         stopped: stopped.collect(),
         own_launch: Some(own_launch),
     }
+}
+
+fn platform_hosts(provider: &str, lookup: &Seeds) -> BTreeMap<SocketAddr, PlatformHost> {
+    let mut hosts = BTreeMap::new();
+    for (addr, listed) in &lookup.instances {
+        // An address that several instances have identifies none.
+        if listed.id.is_empty() {
+            continue;
+        }
+
+        let power = match HostState::of(provider, &listed.state) {
+            HostState::Running => Power::On,
+            HostState::Unknown => Power::Unknown,
+            HostState::NotRunning | HostState::Terminated => Power::Off,
+        };
+        let instance = format!("{provider}:{}", listed.id);
+        hosts.insert(*addr, PlatformHost { instance, power });
+    }
+    hosts
 }
 
 #[cfg(test)]
@@ -482,7 +512,7 @@ mod tests {
                 kind,
                 message: String::new(),
             };
-            poll_result(&Err(error), &about)
+            poll_result("dns", &Err(error), &about)
         };
 
         assert!(matches!(result(FailureKind::Absent), PollResult::Absent));

@@ -4,6 +4,9 @@
 //! longest asks the cloud, and lists the instances that are terminated or shutting down in a second tag. A member counts as
 //! terminated only while it is down and its latest instance is on such a list. A node whose volume moves to a new instance keeps its id
 //! but publishes that instance, so the confirmation does not follow it.
+//!
+//! Kubernetes keeps no record of a deleted pod. Its absence counts only for an agent with the member's own *scope*, which
+//! looks where that member has found itself. If an agent cannot ask, it says so in its tag, and the next one asks too.
 
 #[cfg(test)]
 mod model_check;
@@ -16,7 +19,7 @@ use std::{
 use chronik_core::{
     membership::{Member, Membership, ReservedTag},
     node::{Epoch, NodeId},
-    succession::{Consequence, Departure},
+    succession::{Consequence, Departure, Host},
 };
 
 /// Minimum interval between two requests to the cloud. EC2 takes a minute or so to terminate an instance.
@@ -33,6 +36,11 @@ const URGENT_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 const RETENTION: Duration = Duration::from_secs(60);
 /// Maximum number of instances in one request, and in the tag.
 const MAX_INSTANCES: usize = 32;
+
+/// Maximum number of agents that ask about one instance, which they reach while the cloud is down.
+const MAX_CHECKERS: usize = 8;
+/// The entry in [`ReservedTag::Terminated`] of an agent whose last request has failed. Earlier releases ignore it.
+const FAILING_MARK: &str = "!";
 
 /// The results that the event loop publishes and acts on.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -66,6 +74,7 @@ pub struct CloudMember {
     epoch: Epoch,
     is_active: bool,
     instance: String,
+    scope: Option<String>,
     /// The value of its [`ReservedTag::Terminated`].
     confirmations: String,
 }
@@ -73,11 +82,13 @@ pub struct CloudMember {
 impl CloudMember {
     /// Reads what a member announces about its instance.
     pub fn of(member: &Member) -> Option<Self> {
+        let Host { instance, scope } = Host::of(member)?;
         Some(Self {
             id: member.id,
             epoch: member.epoch,
             is_active: member.status.is_active(),
-            instance: ReservedTag::Instance.of(&member.tags)?.to_owned(),
+            instance,
+            scope,
             confirmations: ReservedTag::Terminated
                 .of(&member.tags)
                 .unwrap_or_default()
@@ -86,18 +97,27 @@ impl CloudMember {
     }
 
     /// Describes a missing voter that gossip has forgotten, as after a restart of all agents.
-    pub fn of_forgotten_voter(id: NodeId, instance: String) -> Self {
+    pub fn of_forgotten_voter(id: NodeId, host: Host) -> Self {
         Self {
             id,
             epoch: Epoch(0),
             is_active: false,
-            instance,
+            instance: host.instance,
+            scope: host.scope,
             confirmations: String::new(),
         }
     }
 
     fn provider(&self) -> &str {
         self.instance.split(':').next().unwrap_or_default()
+    }
+
+    fn has_scope_of(&self, other: &Self) -> bool {
+        self.scope.is_some() && self.scope == other.scope
+    }
+
+    fn is_failing(&self) -> bool {
+        self.confirmations.split(',').any(|it| it == FAILING_MARK)
     }
 }
 
@@ -129,6 +149,8 @@ pub struct InstanceChecks {
     /// stops before all have reaped them, its successor must ask again, although it no longer lists them.
     confirmed_by_others: BTreeMap<NodeId, (CloudMember, Instant)>,
     not_before: Option<Instant>,
+    /// True if the last request about an instance that is still in doubt has failed.
+    is_failing: bool,
     /// True while a voter on the agents' own list is missing.
     pub is_urgent: bool,
 }
@@ -139,6 +161,8 @@ struct PendingCheck {
     down_since: Instant,
     due_at: Instant,
     is_shutting_down: bool,
+    /// True if this agent looks where the member has found itself.
+    is_in_scope: bool,
 }
 
 impl InstanceChecks {
@@ -201,23 +225,29 @@ impl InstanceChecks {
     /// Schedules exactly the instances in doubt that `me` is responsible for. A new one is due at once.
     fn update_schedule(&mut self, members: &[CloudMember], me: NodeId, now: Instant) {
         let confirmed = terminated(members);
-        let provider = provider_to_check(members, me);
-        let first_check = PendingCheck {
-            down_since: now,
-            due_at: now,
-            is_shutting_down: false,
-        };
+        let own = members.iter().find(|member| member.id == me);
 
         let mut schedule = BTreeMap::new();
         for member in members {
             let is_confirmed =
                 confirmed.contains_key(&member.id) || self.gone.contains_key(&member.instance);
             let is_in_doubt = !member.is_active && !is_confirmed;
-            if is_in_doubt && Some(member.provider()) == provider {
-                let check = self.schedule.get(&member.instance).unwrap_or(&first_check);
-                schedule.insert(member.instance.clone(), *check);
+            if is_in_doubt
+                && let Some(own) = own
+                && is_checker(own, member, members)
+            {
+                let first_check = PendingCheck {
+                    down_since: now,
+                    due_at: now,
+                    is_shutting_down: false,
+                    is_in_scope: false,
+                };
+                let mut check = *self.schedule.get(&member.instance).unwrap_or(&first_check);
+                check.is_in_scope = own.has_scope_of(member);
+                schedule.insert(member.instance.clone(), check);
             }
         }
+        self.is_failing &= !schedule.is_empty();
         self.schedule = schedule;
     }
 
@@ -236,18 +266,22 @@ impl InstanceChecks {
             None => RETRY_INTERVAL,
         };
         self.not_before = Some(now + pause);
+        self.is_failing = response.is_none();
 
         let mut gone = Vec::new();
         for instance in asked {
             let departure = response.and_then(|response| response.get(&instance));
+
+            let mut is_gone = departure == Some(&Departure::Terminated);
 
             // The longer a member has been down, the less often its instance is checked.
             if let Some(check) = self.schedule.get_mut(&instance) {
                 let down_for = now - check.down_since;
                 check.due_at = now + (down_for / 10).min(MAX_INTERVAL);
                 check.is_shutting_down |= departure == Some(&Departure::ShuttingDown);
+                is_gone |= departure == Some(&Departure::Vanished) && check.is_in_scope;
             }
-            if departure == Some(&Departure::Terminated) {
+            if is_gone {
                 self.gone.insert(instance.clone(), now);
                 gone.push(instance);
             }
@@ -276,7 +310,10 @@ impl InstanceChecks {
             .map(|(instance, _)| Departure::ShuttingDown.confirmation(instance));
 
         let entries = terminated.chain(shutting_down);
-        let digests: BTreeSet<_> = entries.take(MAX_INSTANCES).collect();
+        let mut digests: BTreeSet<_> = entries.take(MAX_INSTANCES).collect();
+        if self.is_failing {
+            digests.insert(FAILING_MARK.to_owned());
+        }
 
         if digests.is_empty() {
             return None;
@@ -285,20 +322,22 @@ impl InstanceChecks {
     }
 }
 
-/// Returns the provider whose instances `me` checks. Each has one checker: the live agent that has run longest, and so
-/// has seen the most members. An isolated agent checks nothing, or a network outage would make every agent ask.
-fn provider_to_check(members: &[CloudMember], me: NodeId) -> Option<&str> {
-    let provider = members.iter().find(|member| member.id == me)?.provider();
+/// Returns true if `me` asks about the instance of `down`.
+///
+/// The live agents with its provider take turns: first those with its scope, and among equals the one that has run longest,
+/// and so has seen the most members. An isolated agent asks nothing, or a network outage would make every agent ask.
+fn is_checker(me: &CloudMember, down: &CloudMember, members: &[CloudMember]) -> bool {
     let live = || members.iter().filter(|member| member.is_active);
-    let oldest = live()
-        .filter(|member| member.provider() == provider)
-        .min_by_key(|member| (member.epoch, member.id))?;
-
-    let is_isolated = live().count() <= 1;
-    if oldest.id != me || is_isolated {
-        return None;
+    if me.provider() != down.provider() || live().nth(1).is_none() {
+        return false;
     }
-    Some(provider)
+
+    let turn = |agent: &CloudMember| (!agent.has_scope_of(down), agent.epoch, agent.id);
+    let earlier =
+        live().filter(|agent| agent.provider() == down.provider() && turn(agent) < turn(me));
+    (1..)
+        .zip(earlier)
+        .all(|(count, agent)| count < MAX_CHECKERS && agent.is_failing())
 }
 
 #[cfg(test)]
@@ -314,6 +353,7 @@ mod tests {
             epoch,
             is_active,
             instance: instance.to_owned(),
+            scope: None,
             confirmations: String::new(),
         }
     }
@@ -352,6 +392,46 @@ mod tests {
             requests(&members[2..], 0, 35).is_empty(),
             "the agent is isolated"
         );
+    }
+
+    #[test]
+    fn next_agent_asks_while_the_earlier_ones_cannot() {
+        let mut members = Vec::from_iter((0..12).map(|number| member(number, "aws:up", true)));
+        members.push(member(12, "aws:down", false));
+        let now = start();
+        let mut checks = vec![InstanceChecks::default(); 12];
+
+        let has_asked = Vec::from_iter((0..12).map(|at| {
+            assert!(at == 11 || requests(&members, at + 1, 1).is_empty());
+            let due = checks[at].due(&members, members[at].id, now);
+            if due.is_empty() {
+                return false;
+            }
+            checks[at].record(due, None, now);
+            members[at].confirmations = checks[at].confirmations().unwrap();
+            true
+        }));
+        assert_eq!(has_asked.iter().filter(|it| **it).count(), MAX_CHECKERS);
+
+        let later = now + RETRY_INTERVAL;
+        let due = checks[0].due(&members, members[0].id, later);
+        checks[0].record(due, Some(&BTreeMap::new()), later);
+        assert_eq!(checks[0].confirmations(), None);
+    }
+
+    #[test]
+    fn agent_with_the_members_scope_asks_before_an_older_one() {
+        let in_green = |member| CloudMember {
+            scope: Some("green".to_owned()),
+            ..member
+        };
+        let members = [
+            member(0, "k8s:a", true),
+            in_green(member(1, "k8s:b", true)),
+            in_green(member(2, "k8s:c", false)),
+        ];
+
+        assert_eq!([0, 1].map(|me| requests(&members, me, 1).len()), [0, 1]);
     }
 
     #[test]

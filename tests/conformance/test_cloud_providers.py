@@ -196,6 +196,29 @@ def test_http_bodies(cloud):
         assert found(cloud, cloud.spec(port=8301)) == ["10.0.0.1:8301", "10.0.0.2:8301"]
 
 
+@each([Azure, UniformScaleSet, FlexibleScaleSet])
+def test_azure_reads_the_power_states(cloud):
+    instances = discover(cloud)["instances"]
+    states = {f"{one.ip}:7946": "running" if one.running else "deallocated" for one in cloud.expected()}
+    assert {addr: one["state"] for addr, one in instances.items()} == states
+    assert "deallocated" in states.values()
+
+
+@each([Azure])
+def test_azure_ignores_an_interface_without_a_machine(cloud):
+    *kept, deleted = cloud.expected()
+    attached = cloud.interface
+
+    def interface(machine):
+        described = attached(machine)
+        if machine is deleted:
+            del described["properties"]["virtualMachine"]
+        return described
+
+    cloud.interface = interface
+    assert found(cloud) == addresses(kept)
+
+
 @each([Azure, UniformScaleSet])
 def test_azure_finds_addresses_without_permission_to_list_vms(cloud):
     cloud.intercept = lambda request: request.path.endswith("/virtualMachines") and cloud.error(403, "Denied")

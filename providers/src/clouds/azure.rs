@@ -21,6 +21,7 @@ use super::{
 use crate::{
     discover::Presence,
     environment::env_var,
+    host_state::HostState,
     registration::Registration,
     spec::{
         error::SpecError,
@@ -83,6 +84,13 @@ enum Selection {
     },
 }
 
+/// Virtual machines, and their power states by their paths.
+#[derive(Default)]
+struct Machines {
+    resources: Vec<Resource>,
+    power_states: BTreeMap<String, String>,
+}
+
 /// A place that holds resources: a subscription, or one of its resource groups.
 #[derive(Clone, Copy)]
 struct Scope<'a> {
@@ -110,7 +118,11 @@ impl Scope<'_> {
     }
 
     async fn list(self, path: &[&str], version: &str) -> Result<Vec<Resource>, ApiError> {
-        let pages = self.api.pages::<Resources>(self.url(path, version)).await?;
+        self.list_at(self.url(path, version)).await
+    }
+
+    async fn list_at(self, url: Url) -> Result<Vec<Resource>, ApiError> {
+        let pages = self.api.pages::<Resources>(url).await?;
         Ok(pages.into_iter().flat_map(|page| page.value).collect())
     }
 
@@ -122,6 +134,22 @@ impl Scope<'_> {
     async fn machines(self) -> Result<Vec<Resource>, ApiError> {
         self.list(&["Microsoft.Compute", "virtualMachines"], COMPUTE_VERSION)
             .await
+    }
+
+    /// Adds the power states to ordinary `machines`. Azure lists those only for the whole subscription, and may then omit
+    /// the other properties.
+    async fn with_power_states(self, machines: Vec<Resource>) -> Result<Machines, ApiError> {
+        let subscription = Self {
+            group: None,
+            ..self
+        };
+        let mut url = subscription.compute_url(&["virtualMachines"]);
+        url.query_pairs_mut().append_pair("statusOnly", "true");
+
+        Ok(Machines {
+            resources: machines,
+            power_states: power_states(&self.list_at(url).await?),
+        })
     }
 
     /// Reads a resource of Microsoft.Compute. Returns `None` if Azure states that there is none at this path.
@@ -174,9 +202,12 @@ impl Scope<'_> {
 
         match interfaces {
             Ok(interfaces) => {
-                let machines = self
-                    .list(&path_of("virtualMachines"), COMPUTE_VERSION)
-                    .await;
+                let mut url = self.url(&path_of("virtualMachines"), COMPUTE_VERSION);
+                url.query_pairs_mut().append_pair("$expand", "instanceView");
+                let machines = self.list_at(url).await.map(|resources| Machines {
+                    power_states: power_states(&resources),
+                    resources,
+                });
                 join(&interfaces, machines)
             }
             Err(error) => match error.status {
@@ -210,7 +241,7 @@ impl Scope<'_> {
             let machine_path = interface.reference("virtualMachine");
             machine_path.is_some_and(|path| machine_paths.contains(&path))
         });
-        join(&interfaces, Ok(machines))
+        join(&interfaces, self.with_power_states(machines).await)
     }
 }
 
@@ -220,11 +251,16 @@ fn reports_missing_resource(error: &ApiError) -> bool {
     error.status == Some(StatusCode::NOT_FOUND) && MISSING.iter().any(|missing| code == missing)
 }
 
-/// Lists the addresses of `interfaces`, each with its machine if the machines could be read. That can fail on its own:
+fn power_states(machines: &[Resource]) -> BTreeMap<String, String> {
+    let state_of = |machine: &Resource| Some((machine.path(), machine.power_state()?.to_owned()));
+    machines.iter().filter_map(state_of).collect()
+}
+
+/// Lists the addresses of those `interfaces` that are attached, each with its machine if the machines could be read. That can fail on its own:
 /// a role made for go-discover may read only interfaces, and machines come from a separate Azure service.
 fn join(
     interfaces: &[Resource],
-    machines: Result<Vec<Resource>, ApiError>,
+    machines: Result<Machines, ApiError>,
 ) -> Result<Listing, ApiError> {
     let mut listing = Listing::default();
     let machines = match machines {
@@ -233,20 +269,25 @@ fn join(
         // including a 403, the addresses are still usable as seeds.
         Err(error) if error.status == Some(StatusCode::UNAUTHORIZED) => return Err(error),
         Err(error) => {
-            let warning = format!("the machines' ids and zones are unknown: {}", error.message);
+            let warning = format!(
+                "the machines' ids, states and zones are unknown: {}",
+                error.message
+            );
             listing.warnings.push(warning);
-            Vec::new()
+            Machines::default()
         }
     };
 
-    let instances_by_path: BTreeMap<_, _> = machines
-        .iter()
-        .filter_map(|machine| Some((machine.path(), machine.instance()?)))
-        .collect();
+    let resources = machines.resources.iter();
+    let by_path = BTreeMap::from_iter(resources.map(|machine| (machine.path(), machine)));
     for interface in interfaces {
-        let instance = interface
-            .reference("virtualMachine")
-            .and_then(|path| instances_by_path.get(&path).cloned());
+        // By default, an interface outlives its machine.
+        let Some(path) = interface.reference("virtualMachine") else {
+            continue;
+        };
+        let power_state = machines.power_states.get(&path);
+        let power_state = power_state.map_or("unknown", String::as_str);
+        let instance = by_path.get(&path).and_then(|it| it.instance(power_state));
         listing.add(interface.addresses(), instance);
     }
     Ok(listing)
@@ -321,7 +362,8 @@ impl Cloud for Azure {
             Selection::Tag { name, value } => {
                 let mut interfaces = scope.interfaces().await?;
                 interfaces.retain(|interface| interface.has_tag(name, value));
-                join(&interfaces, scope.machines().await)
+                let machines = async { scope.with_power_states(scope.machines().await?).await };
+                join(&interfaces, machines.await)
             }
         }
     }
@@ -361,7 +403,11 @@ impl Cloud for Azure {
         url.query_pairs_mut().append_pair("$expand", "instanceView");
 
         match api.json::<Resource>(url).await {
-            Ok(machine) => Ok(machine.is_running() && machine.has_vm_id(vm_id)),
+            Ok(machine) => {
+                let state =
+                    HostState::of(Self::PROVIDER, machine.power_state().unwrap_or_default());
+                Ok(state == HostState::Running && machine.has_vm_id(vm_id))
+            }
             Err(error) if error.status == Some(StatusCode::NOT_FOUND) => Ok(false),
             Err(error) => Err(error),
         }

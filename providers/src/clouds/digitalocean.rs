@@ -134,7 +134,7 @@ impl Cloud for DigitalOcean {
             let address = private_network.map(|network| network.ip_address.as_str());
             let instance = instance(&droplet.id.to_string(), &droplet.status, Some(region));
             let created = droplet.created_at.as_deref();
-            listing.add_machine(address, instance, created, droplet.status == "active");
+            listing.add_machine(Self::PROVIDER, address, instance, created);
         }
         Ok(listing)
     }

@@ -23,6 +23,7 @@ use super::{
 use crate::{
     discover::Presence,
     expand_path::expand_path,
+    host_state::HostState,
     registration::Registration,
     seeds::{Coverage, FailureKind},
     spec::{
@@ -165,7 +166,7 @@ impl Gce {
         let id = format!("{project}/{zone}/{}", machine.id);
         let instance = instance(&id, &machine.status, Some(zone));
         let created = machine.creation_timestamp.as_deref();
-        listing.add_machine(address, instance, created, machine.status == "RUNNING");
+        listing.add_machine(Self::PROVIDER, address, instance, created);
     }
 
     fn selects_zone(&self, zone: &str) -> bool {
@@ -353,7 +354,7 @@ impl Cloud for Gce {
 
         let url = instance_url(api, project, zone, number);
         match api.json::<Machine>(url).await {
-            Ok(machine) => Ok(machine.status == "RUNNING"),
+            Ok(machine) => Ok(HostState::of(Self::PROVIDER, &machine.status) == HostState::Running),
             Err(error) if error.status == Some(StatusCode::NOT_FOUND) => Ok(false),
             Err(error) => Err(error),
         }

@@ -122,12 +122,7 @@ impl Cloud for Hetzner {
 
             let instance = instance(&server.id.to_string(), &server.status, location);
             let address = text_at(self.address_pointer);
-            listing.add_machine(
-                address,
-                instance,
-                text_at("/created"),
-                server.status == "running",
-            );
+            listing.add_machine(Self::PROVIDER, address, instance, text_at("/created"));
         }
         Ok(listing)
     }

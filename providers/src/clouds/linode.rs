@@ -174,12 +174,7 @@ impl Cloud for Linode {
                 let id = machine.id.to_string();
                 let instance = instance(&id, &machine.status, Some(&machine.region));
                 let created = machine.created.as_ref().map(|time| format!("{time}Z"));
-                listing.add_machine(
-                    address,
-                    instance,
-                    created.as_deref(),
-                    machine.status == "running",
-                );
+                listing.add_machine(Self::PROVIDER, address, instance, created.as_deref());
             }
         }
         Ok(listing)

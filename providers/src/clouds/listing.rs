@@ -9,6 +9,7 @@ use std::{
 use azure_core::time::parse_rfc3339;
 
 use crate::{
+    host_state::HostState,
     sanitize::{one_line, one_line_excerpt},
     seeds::{Coverage, Instance, Seeds},
 };
@@ -63,18 +64,18 @@ impl Listing {
         }
     }
 
-    /// Adds a machine, which is a seed only if it `is_running`. `created` is ignored unless it is a time in RFC 3339 format.
+    /// Adds a machine, which is a seed unless `provider` says that it does not run. `created` is ignored unless it is a time in RFC 3339 format.
     pub(super) fn add_machine(
         &mut self,
+        provider: &str,
         addr: Option<&str>,
         instance: Instance,
         created: Option<&str>,
-        is_running: bool,
     ) {
         let created = created
             .and_then(|time| parse_rfc3339(time).ok())
             .map(SystemTime::from);
-        if is_running {
+        if HostState::of(provider, &instance.state).may_run() {
             self.created
                 .extend(created.map(|time| (instance.id.clone(), time)));
             self.add(addr, Some(instance));
@@ -136,7 +137,12 @@ mod tests {
     fn stopped_machine_is_reported_but_is_no_seed() {
         let mut listing = Listing::default();
         let created = Some("1970-01-01T00:00:00Z");
-        listing.add_machine(Some("10.0.0.1"), instance("1", "off", None), created, false);
+        listing.add_machine(
+            "hcloud",
+            Some("10.0.0.1"),
+            instance("1", "off", None),
+            created,
+        );
 
         let lookup = listing.into_seeds(7946);
 
@@ -159,10 +165,10 @@ mod tests {
         ] {
             let mut listing = Listing::default();
             listing.add_machine(
+                "hcloud",
                 Some("10.0.0.1"),
-                instance("1", "running", None),
+                instance("1", "migrating", None),
                 Some(created),
-                true,
             );
 
             let lookup = listing.into_seeds(7946);

@@ -1,11 +1,15 @@
 //! Extracts the addresses, state and zone from a pod.
 
-use std::net::IpAddr;
+use std::{net::IpAddr, time::SystemTime};
 
 use kube::api::DynamicObject;
 
-use super::client::is_object_name;
-use crate::{sanitize::one_line_excerpt, seeds::Instance};
+use super::client::{NAME, is_object_name};
+use crate::{
+    host_state::{HostState, LOST_POD},
+    sanitize::one_line_excerpt,
+    seeds::Instance,
+};
 
 /// A node's zone. Since 1.35, Kubernetes copies this label to the node's pods by default.
 const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
@@ -19,12 +23,23 @@ pub(super) struct Pod {
     pub(super) instance: Instance,
     /// True for a StatefulSet's pod with a persistent volume, whose replacement continues with its state.
     pub(super) is_stateful: bool,
+    /// The end of the grace period of a pod that is being deleted, and is not ready.
+    overdue_at: Option<SystemTime>,
 }
 
 impl Pod {
     /// Returns true if the pod can never run again.
     pub(super) fn has_ended(&self) -> bool {
-        matches!(self.instance.state.as_str(), "Succeeded" | "Failed")
+        HostState::of(NAME, &self.instance.state) == HostState::Terminated
+    }
+
+    /// Describes the pod. On a dead node, it keeps its phase after its deletion, because no kubelet confirms that.
+    pub(super) fn instance_at(&self, now: SystemTime) -> Instance {
+        let mut instance = self.instance.clone();
+        if self.overdue_at.is_some_and(|at| at <= now) {
+            LOST_POD.clone_into(&mut instance.state);
+        }
+        instance
     }
 }
 
@@ -47,7 +62,23 @@ impl From<&DynamicObject> for Pod {
             .flatten()
             .any(|volume| volume.get("persistentVolumeClaim").is_some());
 
+        let conditions = pod
+            .data
+            .pointer("/status/conditions")
+            .and_then(|it| it.as_array());
+        let is_ready = conditions
+            .into_iter()
+            .flatten()
+            .any(|condition| condition["type"] == "Ready" && condition["status"] == "True");
+        let deleted_at = pod.metadata.deletion_timestamp.as_ref();
+        let overdue_at = if is_ready {
+            None
+        } else {
+            deleted_at.map(|time| time.0.into())
+        };
+
         Self {
+            overdue_at,
             is_stateful: is_in_statefulset && has_claim,
             ip: status("podIP").and_then(|ip| ip.parse().ok()),
             host_ip: status("hostIP").and_then(|ip| ip.parse().ok()),

@@ -7,6 +7,8 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
+use super::listed_host::PlatformHost;
+
 /// Time for which an address is kept while other names resolve but some do not. A name may fail for ever, and a dead
 /// address counts towards the server limit.
 const KEEP_UNRESOLVED: Duration = Duration::from_mins(10);
@@ -54,6 +56,8 @@ pub enum Gap {
 pub struct Listing {
     /// Distinct addresses, in the provider's order.
     pub addrs: Vec<SocketAddr>,
+    /// The hosts at those addresses, as far as the provider describes them.
+    pub hosts: BTreeMap<SocketAddr, PlatformHost>,
     /// The instances that are running, and whose age is known.
     pub running: BTreeMap<SocketAddr, LaunchedInstance>,
     /// The instances that are stopped. Their addresses are not in `addrs`.
@@ -83,6 +87,8 @@ pub struct ProviderSeeds {
     gap: Option<Gap>,
     /// The ids of the stopped instances that are clearly older than this host.
     older_stopped: BTreeMap<SocketAddr, String>,
+    /// What the last poll that described each seed's host has said.
+    hosts: BTreeMap<SocketAddr, PlatformHost>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -116,6 +122,7 @@ impl ProviderSeeds {
             answered_at: None,
             gap: None,
             older_stopped: BTreeMap::new(),
+            hosts: BTreeMap::new(),
         }
     }
 
@@ -193,6 +200,10 @@ impl ProviderSeeds {
         &self.older_stopped
     }
 
+    pub(super) fn host_at(&self, addr: SocketAddr) -> Option<&PlatformHost> {
+        self.hosts.get(&addr)
+    }
+
     fn record_listing(&mut self, listing: Listing, gap: Option<Gap>, began: Instant) {
         let listed = listing.addrs.iter().map(|addr| KnownSeed {
             addr: *addr,
@@ -213,6 +224,12 @@ impl ProviderSeeds {
             .iter()
             .filter_map(|(addr, instance)| Some((*addr, listing.id_if_older(instance)?)))
             .collect();
+
+        let mut earlier_hosts = std::mem::replace(&mut self.hosts, listing.hosts);
+        for omitted in &self.seeds[listing.addrs.len()..] {
+            self.hosts.extend(earlier_hosts.remove_entry(&omitted.addr));
+        }
+
         self.last_poll = LastPoll::Listed;
         self.answered_at = Some(began);
         self.gap = gap;

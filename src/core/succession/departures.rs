@@ -19,6 +19,7 @@ use super::{
 };
 use crate::{
     bootstrap::{Attestation, Cluster},
+    discovery::{ListedHost, Power},
     membership::{Member, Membership, ReservedTag},
     node::NodeId,
 };
@@ -33,9 +34,10 @@ pub(super) struct Departures {
 }
 
 impl Departures {
-    /// Evaluates every voter again. `timeout` is the value of `--replace-failed`.
+    /// Evaluates every voter again. `timeout` is the value of `--replace-failed`, and `scope` is this agent's.
     pub(super) fn assess(
         &self,
+        scope: Option<&str>,
         policy: &Policy<'_>,
         view: &SuccessionView<'_>,
         timeout: Option<Duration>,
@@ -55,10 +57,18 @@ impl Departures {
             if !is_down || policy.may_have_last_copy(&voter) {
                 continue;
             }
+            // A voter that has found itself with other providers may be listed there.
+            let its_scope = policy
+                .hosts
+                .host_of(&voter)
+                .and_then(|host| host.scope.as_deref());
+            if its_scope.is_some() && its_scope != scope {
+                continue;
+            }
             let seeds = view.discovery.complete_seeds();
             if seeds
                 .as_ref()
-                .is_some_and(|seeds| may_be_listed(voter, policy.membership, seeds))
+                .is_some_and(|seeds| may_be_listed(voter, seeds, policy, view))
             {
                 continue;
             }
@@ -156,24 +166,44 @@ fn is_on_stored_host(agent: &Member, voter: NodeId, policy: &Policy<'_>) -> bool
         && !policy.list.voters.contains(&agent.id)
 }
 
-/// Returns true if a cloud's last answer has the instance of `voter`, whose seat has `last_ip`. Other providers also
-/// list hosts that are gone.
-pub(super) fn is_listed_as_running(
+/// Returns what a cloud's last answer says about the host of `voter`, whose seat has `last_ip`. Other providers also
+/// list hosts that are gone, so they count as saying that it is off.
+pub(super) fn listed_power(
     voter: NodeId,
     last_ip: Option<IpAddr>,
     policy: &Policy<'_>,
     view: &SuccessionView<'_>,
-) -> bool {
+) -> Power {
     let membership = policy.membership;
-    let has_other_agent = |addr: &SocketAddr| {
-        let mut agents = membership.active();
-        agents.any(|agent| agent.id != voter && agent.addr == *addr)
-    };
+    if !may_be_in_cloud(voter, policy.hosts, membership)
+        || proof_of_departure(voter, policy).is_some()
+    {
+        return Power::Off;
+    }
 
-    let mut seeds = view.discovery.seeds().keys();
-    may_be_in_cloud(voter, policy.hosts, membership)
-        && seeds.any(|seed| was_at(voter, last_ip, *seed, membership) && !has_other_agent(seed))
-        && proof_of_departure(voter, policy).is_none()
+    let has_other_agent = |host: ListedHost<'_>| {
+        let mut agents = membership.active();
+        agents.any(|agent| agent.id != voter && host.has_agent(agent))
+    };
+    let hosts = view
+        .discovery
+        .seeds()
+        .keys()
+        .map(|seed| view.discovery.host_at(*seed));
+    let own =
+        hosts.filter(|host| is_host_of(voter, last_ip, *host, policy) && !has_other_agent(*host));
+    own.map(ListedHost::power).min().unwrap_or(Power::Off)
+}
+
+/// Returns true if `host` has the instance or the last address of `voter`.
+fn is_host_of(
+    voter: NodeId,
+    last_ip: Option<IpAddr>,
+    host: ListedHost<'_>,
+    policy: &Policy<'_>,
+) -> bool {
+    host.is_instance(policy.hosts.instance_of(&voter))
+        || was_at(voter, last_ip, host.addr, policy.membership)
 }
 
 /// Returns true if `voter` has named its instance. One that this agent has never met may be like the live agents.
@@ -198,12 +228,20 @@ pub(super) fn was_at(
     }
 }
 
-/// Returns true if a seed at which no agent answers may be the host of `voter`.
-fn may_be_listed(voter: NodeId, membership: &Membership, seeds: &BTreeSet<SocketAddr>) -> bool {
-    let answering: BTreeSet<_> = membership.active().map(|member| member.addr).collect();
+/// Returns true if a seed whose host may run, and has no agent that answers, may be the host of `voter`.
+fn may_be_listed(
+    voter: NodeId,
+    seeds: &BTreeSet<SocketAddr>,
+    policy: &Policy<'_>,
+    view: &SuccessionView<'_>,
+) -> bool {
+    let membership = policy.membership;
+    let is_forgotten = !membership.members.contains_key(&voter);
 
-    match membership.members.get(&voter) {
-        Some(member) => seeds.contains(&member.addr) && !answering.contains(&member.addr),
-        None => !seeds.is_subset(&answering),
-    }
+    seeds.iter().any(|seed| {
+        let host = view.discovery.host_at(*seed);
+        host.power() != Power::Off
+            && (is_forgotten || is_host_of(voter, None, host, policy))
+            && !membership.active().any(|agent| host.has_agent(agent))
+    })
 }

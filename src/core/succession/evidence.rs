@@ -51,15 +51,15 @@ pub enum Consequence {
 
 /// The values of an agent's [`ReservedTag::Instance`] and [`ReservedTag::Scope`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Encode, Decode)]
-pub(super) struct Host {
+pub struct Host {
     #[n(0)]
-    pub(super) instance: String,
+    pub instance: String,
     #[n(1)]
-    pub(super) scope: Option<String>,
+    pub scope: Option<String>,
 }
 
 impl Host {
-    pub(super) fn of(member: &Member) -> Option<Self> {
+    pub fn of(member: &Member) -> Option<Self> {
         Some(Self {
             instance: ReservedTag::Instance.of(&member.tags)?.to_owned(),
             scope: ReservedTag::Scope.of(&member.tags).map(str::to_owned),

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use super::{
     content::Content,
-    departures::{evidence_from, is_listed_as_running, proof_of_departure, was_at},
+    departures::{evidence_from, listed_power, proof_of_departure, was_at},
     evidence::Departure,
     identity::{DataIdentity, Refusal},
     notes::Notes,
@@ -19,6 +19,7 @@ use super::{
 };
 use crate::{
     bootstrap::Attestation,
+    discovery::Power,
     membership::{Member, MemberStatus, ReservedTag},
     node::NodeId,
 };
@@ -350,7 +351,7 @@ impl Seating<'_> {
         }
 
         !is_copy
-            && !is_listed_as_running(seat.holder, seat.ip, policy, self.view)
+            && listed_power(seat.holder, seat.ip, policy, self.view) == Power::Off
             && policy
                 .replaceable_at(seat.holder)
                 .is_some_and(|at| at <= now)

@@ -57,7 +57,7 @@ pub struct ListState {
     /// The hosts for whose data a vacant seat is reserved.
     pub awaited_heirs: Vec<NodeId>,
     /// The instances of the missing voters, which gossip may have forgotten.
-    pub missing_instances: BTreeMap<NodeId, String>,
+    pub missing_instances: BTreeMap<NodeId, Host>,
 }
 
 impl ListState {
@@ -82,10 +82,7 @@ impl ListState {
             }
             missing.push(id);
 
-            let stored = self.missing_instances.get(&id).map(|instance| Host {
-                instance: instance.clone(),
-                scope: None,
-            });
+            let stored = self.missing_instances.get(&id).cloned();
             let host = member.and_then(Host::of).or(stored);
             if let Some(departure) = Departure::in_gossip(id, host.as_ref(), membership) {
                 self.gone.insert(id, departure);

@@ -46,7 +46,7 @@ pub enum RenewalRefused {
     Starting,
     #[error(
         "the cloud still lists most voters as running, so this host may be the one that is cut off: \
-         restore the network or their agents, or stop their instances, and retry"
+         restore the network or their agents, or stop their instances or delete their pods, and retry"
     )]
     StillRunning,
     #[error(

@@ -4,13 +4,13 @@
 //! facts or the providers' present answer, so that a restart of the agents changes no result.
 
 use super::{
-    departures::{is_listed_as_running, may_be_in_cloud},
+    departures::{listed_power, may_be_in_cloud},
     notes::Notes,
     peers::Seating,
     renewal::RenewalRefused,
     voter_list::Voters,
 };
-use crate::{membership::Member, node::NodeId};
+use crate::{discovery::Power, membership::Member, node::NodeId};
 
 /// The number of ordinals that an operator's new list skips. The lost majority may have given them to hosts of which the
 /// survivors have never heard.
@@ -68,7 +68,10 @@ impl Seating<'_> {
 
         let membership = self.view.membership;
         let seeds = self.view.discovery.complete_seeds()?;
-        let answers = |seed| membership.active().any(|agent| agent.addr == seed);
+        let answers = |seed| {
+            let host = self.view.discovery.host_at(seed);
+            membership.active().any(|agent| host.has_agent(agent))
+        };
         let is_complete =
             seeds.into_iter().all(answers) && self.view.bootstrap.incompatible_peer().is_none();
         (is_complete && voters.contains(&self.me)).then_some(voters)
@@ -76,7 +79,7 @@ impl Seating<'_> {
 
     fn is_listed_as_running(&self, voter: NodeId) -> bool {
         let last_ip = self.seats.seat_of(voter).and_then(|(_, seat)| seat.ip);
-        is_listed_as_running(voter, last_ip, &self.policy, self.view)
+        listed_power(voter, last_ip, &self.policy, self.view) == Power::On
     }
 
     /// Returns true if `host` may have the data of a seat without an heir, and its server has not spoken at all.

@@ -40,12 +40,10 @@ impl Succession {
             if policy.may_have_last_copy(&voter) {
                 state.last_copies.insert(voter);
             }
-            if let Some(instance) = self
-                .hosts
-                .instance_of(&voter)
-                .filter(|_instance| !policy.is_live(&voter))
+            if let Some(host) = self.hosts.host_of(&voter)
+                && !policy.is_live(&voter)
             {
-                state.missing_instances.insert(voter, instance.to_owned());
+                state.missing_instances.insert(voter, host.clone());
             }
         }
         for member in view.membership.active() {

@@ -333,7 +333,8 @@ pub(super) fn renew_advice(situation: &Situation<'_>) -> Option<Advice> {
     let step = match situation.facts.contact.renewal_refusal.as_ref()? {
         RenewalRefused::NoHosts(size) => format!("start a new host with --bootstrap-expect {size}"),
         RenewalRefused::StillRunning => {
-            "stop their instances, which the cloud still lists as running".to_owned()
+            "stop their instances or delete their pods, which the platform still lists as running"
+                .to_owned()
         }
         RenewalRefused::NoListing => {
             "repair the provider that `chronik-agent discovery` shows as failing".to_owned()

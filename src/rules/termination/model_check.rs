@@ -26,6 +26,8 @@ enum Mutant {
     FollowsTheVolume,
     /// The cloud is believed even while gossip sees the member alive.
     IgnoresGossip,
+    /// A node with another scope counts as one with the checker's.
+    IgnoresScope,
 }
 
 /// An agent's view of the node: the instance that it last published, and whether it is alive.
@@ -34,6 +36,8 @@ type View = (usize, bool);
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct State {
     machines: [Machine; 2],
+    /// False if the checker looks elsewhere, and so never finds the node's instances.
+    is_in_scope: bool,
     /// The instance that has the node's volume.
     host: usize,
     checker_view: View,
@@ -85,7 +89,10 @@ impl State {
         step(&|state| state.heard = state.checks.confirmations().unwrap_or_default());
         for response in self.responses(mutant) {
             step(&|state| {
-                let members = members(state.checker_view, "");
+                let mut members = members(state.checker_view, "");
+                let has_same_scope = state.is_in_scope || mutant == Some(Mutant::IgnoresScope);
+                members[0].scope = Some("here".to_owned());
+                members[2].scope = Some(if has_same_scope { "here" } else { "there" }.to_owned());
                 let due = state.checks.due(&members, members[0].id, now);
                 state.checks.record(due, response.as_ref(), now);
                 // Time does not pass in the model, so the rate limit is lifted.
@@ -98,7 +105,10 @@ impl State {
     /// Returns what the cloud can answer: an error, nothing, or the truth about both instances.
     fn responses(&self, mutant: Option<Mutant>) -> [Option<BTreeMap<String, Departure>>; 3] {
         let truth = |instance: usize| match self.machines[instance] {
-            Machine::Terminated => Some(Departure::Terminated),
+            _ if !self.is_in_scope => Some(Departure::Vanished),
+            // The platform keeps a record of only one of them.
+            Machine::Terminated if instance == 0 => Some(Departure::Terminated),
+            Machine::Terminated => Some(Departure::Vanished),
             Machine::Stopped if mutant == Some(Mutant::StoppedIsGone) => {
                 Some(Departure::Terminated)
             }
@@ -137,13 +147,21 @@ impl State {
 fn check(mutant: Option<Mutant>) -> Result<usize, Box<State>> {
     let first = State {
         machines: [Machine::Running, Machine::Stopped],
+        is_in_scope: true,
         host: 0,
         checker_view: (0, true),
         observer_view: (0, true),
         checks: InstanceChecks::default(),
         heard: String::new(),
     };
-    let (now, mut seen, mut pending, mut confirmed) = (start(), BTreeSet::new(), vec![first], 0);
+    let elsewhere = State {
+        is_in_scope: false,
+        ..first.clone()
+    };
+    let now = start();
+    let mut seen = BTreeSet::new();
+    let mut pending = vec![first, elsewhere];
+    let mut confirmed = 0;
     while let Some(state) = pending.pop() {
         if !seen.insert(state.clone()) {
             continue;
@@ -170,12 +188,13 @@ fn only_a_member_that_is_down_on_a_terminated_instance_counts() {
 
 #[test]
 fn each_mutant_is_caught() {
-    use Mutant::{FollowsTheVolume, IgnoresGossip, OmissionIsGone, StoppedIsGone};
+    use Mutant::{FollowsTheVolume, IgnoresGossip, IgnoresScope, OmissionIsGone, StoppedIsGone};
     for mutant in [
         OmissionIsGone,
         StoppedIsGone,
         FollowsTheVolume,
         IgnoresGossip,
+        IgnoresScope,
     ] {
         assert!(check(Some(mutant)).is_err(), "{mutant:?}");
     }

@@ -88,7 +88,8 @@ class Azure(Cloud):
             case ["microsoft.network", "networkinterfaces"]:
                 return self.listing(request, map(self.interface, ordinary))
             case ["microsoft.compute", "virtualmachines"]:
-                return self.listing(request, map(self.vm, ordinary))
+                has_states = request.query.get("statusOnly") == "true" and "resourceGroups" not in request.path
+                return self.listing(request, (self.listed_vm(machine, has_states) for machine in ordinary))
             case ["microsoft.compute", "virtualmachines", name]:
                 return next((Reply(self.vm(machine)) for machine in ordinary if machine.name == name), missing)
             case ["microsoft.compute", "virtualmachinescalesets"]:
@@ -105,7 +106,8 @@ class Azure(Cloud):
             case ["microsoft.compute", "virtualmachinescalesets", _, "networkinterfaces"]:
                 return self.listing(request, map(self.interface, uniform))
             case ["microsoft.compute", "virtualmachinescalesets", _, "virtualmachines"]:
-                return self.listing(request, map(self.vm, uniform))
+                has_states = request.query.get("$expand") == "instanceView"
+                return self.listing(request, (self.listed_vm(machine, has_states) for machine in uniform))
             case ["microsoft.compute", "virtualmachinescalesets", _, "virtualmachines", index]:
                 missing = self.error(404, "The entity was not found in this Azure location.", "NotFound")
                 return next((Reply(self.vm(machine)) for machine in uniform if str(machine.number) == index), missing)
@@ -130,6 +132,12 @@ class Azure(Cloud):
             vm |= {"name": f"{SCALE_SET}_{machine.number}", "instanceId": str(machine.number)}
         elif self.in_scale_set(machine):
             properties["virtualMachineScaleSet"] = {"id": self.scale_set_id}
+        return vm
+
+    def listed_vm(self, machine, has_state):
+        vm = self.vm(machine)
+        if not has_state:
+            del vm["properties"]["instanceView"]
         return vm
 
     def vm_id(self, machine):

@@ -155,7 +155,7 @@ def test_azure(cloud):
     scale_set_interfaces = network.network_interfaces.list_virtual_machine_scale_set_network_interfaces
     if cloud.mode == "Uniform":
         interfaces = scale_set_interfaces(GROUP, SCALE_SET, **plain)
-        vms = compute.virtual_machine_scale_set_vms.list(GROUP, SCALE_SET, **plain)
+        vms = compute.virtual_machine_scale_set_vms.list(GROUP, SCALE_SET, expand="instanceView", **plain)
     elif cloud.mode == "Flexible":
         with pytest.raises(ResourceNotFoundError):
             list(scale_set_interfaces(GROUP, SCALE_SET, **plain))
@@ -164,6 +164,8 @@ def test_azure(cloud):
     else:
         interfaces = (one for one in network.network_interfaces.list_all(**plain) if one.tags["role"] == "consul")
         vms = compute.virtual_machines.list_all(**plain)
+    if cloud.mode != "Uniform":
+        assert all(vm.instance_view.statuses for vm in compute.virtual_machines.list_all(status_only="true", **plain))
     vms = {vm.id.lower(): (vm.vm_id, vm.zones[0]) for vm in vms}
     result = {
         configuration.private_ip_address: vms[interface.virtual_machine.id.lower()]

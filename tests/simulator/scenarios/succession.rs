@@ -5,6 +5,7 @@ mod defaults;
 mod group;
 mod hooks;
 mod identity;
+mod listing;
 mod own_servers;
 mod refresh;
 mod renewal;

@@ -31,6 +31,7 @@ pub(super) struct Resource {
     id: String,
     tags: Option<BTreeMap<String, Value>>,
     zones: Option<Vec<String>>,
+    #[serde(default)]
     properties: Value,
 }
 
@@ -75,18 +76,18 @@ impl Resource {
             .is_some_and(|own| own.eq_ignore_ascii_case(vm_id))
     }
 
-    /// Returns true if a virtual machine, read with its instance view, is powered on.
-    pub(super) fn is_running(&self) -> bool {
+    /// Returns the power state of a virtual machine that was read with its instance view.
+    pub(super) fn power_state(&self) -> Option<&str> {
         let mut statuses = self.properties["instanceView"]["statuses"]
             .as_array()
             .into_iter()
             .flatten();
-        statuses.any(|status| status["code"] == "PowerState/running")
+        statuses.find_map(|status| status["code"].as_str()?.strip_prefix("PowerState/"))
     }
 
     /// Describes a virtual machine. Its id is `SUBSCRIPTION/GROUP/NAME/VMID`, or `SUBSCRIPTION/GROUP/SET/INDEX/VMID` in a
     /// uniform scale set.
-    pub(super) fn instance(&self) -> Option<Instance> {
+    pub(super) fn instance(&self, power_state: &str) -> Option<Instance> {
         // The path is `/subscriptions/SUBSCRIPTION/resourceGroups/GROUP/providers/Microsoft.Compute/`, and then
         // `virtualMachines/NAME` or `virtualMachineScaleSets/SET/virtualMachines/INDEX`.
         let names = match self.id.split('/').collect::<Vec<_>>()[..] {
@@ -97,10 +98,11 @@ impl Resource {
             _ => return None,
         };
 
-        let state = self.properties["provisioningState"]
-            .as_str()
-            .unwrap_or_default();
         let zone = self.zones.iter().flatten().next().map(String::as_str);
-        Some(instance(&format!("{names}/{}", self.vm_id()?), state, zone))
+        Some(instance(
+            &format!("{names}/{}", self.vm_id()?),
+            power_state,
+            zone,
+        ))
     }
 }

@@ -1,11 +1,12 @@
 //! Finds Google credentials, and the project of the machine that the agent runs on.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use async_trait::async_trait;
 use google_cloud_auth::credentials::{
     AccessTokenCredentials, Builder, external_account, impersonated, service_account, user_account,
 };
+use hyper_util::client::proxy::matcher::Matcher;
 use reqwest::Url;
 use serde_json::Value;
 
@@ -26,7 +27,12 @@ const SCOPES: [&str; 1] = ["https://www.googleapis.com/auth/compute.readonly"];
 /// Returns the Application Default Credentials, or those in `file`. Of the types of file, only a service account key is
 /// limited to `SCOPES`; the others keep their default scopes.
 pub(super) fn find(file: Option<&Path>) -> Result<AccessTokenCredentials, String> {
-    let built = match file.map(read_file).transpose()? {
+    let named = file.map(read_file).transpose()?;
+    if let Some(json) = named.clone().or_else(read_default_file) {
+        refuse_proxied_source(&json, &Matcher::from_env())?;
+    }
+
+    let built = match named {
         None => Builder::default()
             .with_scopes(SCOPES)
             .build_access_token_credentials(),
@@ -57,6 +63,41 @@ pub(super) fn find(file: Option<&Path>) -> Result<AccessTokenCredentials, String
              GOOGLE_APPLICATION_CREDENTIALS"
         )
     })
+}
+
+/// Returns the file of the Application Default Credentials. The library reports one that is invalid.
+fn read_default_file() -> Option<Value> {
+    let path = match env_var("GOOGLE_APPLICATION_CREDENTIALS") {
+        Some(path) => PathBuf::from(path),
+        None => {
+            Path::new(&env_var("HOME")?).join(".config/gcloud/application_default_credentials.json")
+        }
+    };
+    read_file(&path).ok()
+}
+
+/// Fails if an external account would get its token from a plain HTTP service, such as another cloud's metadata, through
+/// a proxy. The library offers no way to bypass that.
+fn refuse_proxied_source(json: &Value, proxies: &Matcher) -> Result<(), String> {
+    let sources = [
+        &json["credential_source"],
+        &json["source_credentials"]["credential_source"],
+    ];
+    let fields = sources.into_iter().filter_map(Value::as_object).flatten();
+
+    for (_, value) in fields {
+        if let Some(Ok(url)) = value.as_str().map(Url::parse)
+            && url.scheme() == "http"
+            && let Ok(uri) = url.as_str().parse()
+            && proxies.intercept(&uri).is_some()
+        {
+            let host = url.host_str().unwrap_or_default();
+            return Err(format!(
+                "the proxy would see the token from the credential_source {host}: add {host} to NO_PROXY"
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Reads a credentials file. An error does not quote it.
@@ -105,4 +146,29 @@ pub(super) async fn own_project() -> Result<String, String> {
         )
     })?;
     Ok(String::from_utf8_lossy(&body).trim().to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn plain_credential_source_is_refused_behind_a_proxy() {
+        let proxy = || Matcher::builder().all("http://127.0.0.1:3128");
+        let account = json!({"credential_source": {"url": "http://169.254.169.254/token"}});
+        let impersonated = json!({"source_credentials": account});
+
+        for json in [&account, &impersonated] {
+            let error = refuse_proxied_source(json, &proxy().build()).unwrap_err();
+            assert!(
+                error.ends_with("add 169.254.169.254 to NO_PROXY"),
+                "{error}"
+            );
+
+            let exempt = proxy().no("169.254.169.254").build();
+            assert_eq!(refuse_proxied_source(json, &exempt), Ok(()));
+        }
+    }
 }

@@ -48,7 +48,7 @@ pub(super) async fn serve(handle: Handle, configuration: LiveConfig) -> ! {
 
 /// Returns a digest of where this agent looks for hosts. Returns `None` if it does not replace voters, or if some of its
 /// seeds come from a source that cannot list every host.
-pub(super) fn scope(config: &Config, snapshot: &Snapshot) -> Option<String> {
+pub(super) async fn scope(config: &Config, snapshot: &Snapshot) -> Option<String> {
     if !config.replace_voters {
         return None;
     }
@@ -56,7 +56,15 @@ pub(super) fn scope(config: &Config, snapshot: &Snapshot) -> Option<String> {
     let mut places = Vec::new();
     for spec in &config.retry_join {
         require_tracking(config, spec).ok()?;
-        places.push(spec.to_string());
+        let implied = spec
+            .connect(DEFAULT_GOSSIP_PORT)
+            .ok()?
+            .implied_place()
+            .await;
+        places.push(match implied {
+            Some(place) => format!("{spec} in {place}"),
+            None => spec.to_string(),
+        });
     }
     places.sort();
 

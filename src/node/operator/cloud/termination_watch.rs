@@ -3,7 +3,11 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use chronik_core::{membership::Member, node::NodeId, succession::Departure};
+use chronik_core::{
+    membership::Member,
+    node::NodeId,
+    succession::{Departure, Host},
+};
 use chronik_os::clock::now;
 use chronik_providers::InstanceState;
 use chronik_rules::termination::{self, CloudMember, InstanceChecks, Terminations};
@@ -40,7 +44,7 @@ struct OwnInstanceTracker {
 impl OwnInstanceTracker {
     /// Takes the instance from the latest listing that has this host, because an earlier one may still have shown the
     /// address's last owner. A host that is no longer listed keeps its instance while that provider is configured.
-    fn update(&mut self, config: &Config, snapshot: &Snapshot) {
+    async fn update(&mut self, config: &Config, snapshot: &Snapshot) {
         let reports = &snapshot.discovery.providers;
         let is_configured = |spec: &String| reports.iter().any(|report| report.spec == *spec);
         self.is_supported.retain(|spec, _| is_configured(spec));
@@ -71,7 +75,7 @@ impl OwnInstanceTracker {
 
             let has_listed_port = report.addrs.iter().any(|addr| addr.port() == me.port());
             let scope = if has_listed_port {
-                inventory::scope(config, snapshot)
+                inventory::scope(config, snapshot).await
             } else {
                 None
             };
@@ -85,11 +89,11 @@ impl OwnInstanceTracker {
     }
 }
 
-/// Returns the evidence in the cloud's answer about an instance. Only a platform that passes
-/// [`inventory::require_tracking`] is asked, so absence is as good as a termination.
+/// Returns the evidence in the cloud's answer about an instance.
 fn departure_of(state: InstanceState) -> Option<Departure> {
     match state {
-        InstanceState::Terminated | InstanceState::Absent => Some(Departure::Terminated),
+        InstanceState::Terminated => Some(Departure::Terminated),
+        InstanceState::Absent => Some(Departure::Vanished),
         InstanceState::ShuttingDown => Some(Departure::ShuttingDown),
         InstanceState::Running | InstanceState::Exists | InstanceState::Unknown => None,
     }
@@ -107,7 +111,8 @@ pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) -> ! {
         let snapshot = handle.snapshot();
         if snapshot.discovery.index != discovery_index {
             discovery_index = snapshot.discovery.index;
-            tracker.update(&configuration.now().config, &snapshot);
+            let config = configuration.now().config.clone();
+            tracker.update(&config, &snapshot).await;
         }
         let own = tracker.own.as_ref();
 
@@ -179,16 +184,13 @@ pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) -> ! {
 }
 
 /// Returns the members whose instances are known from gossip, or from the stored hosts of the `missing_voters`.
-fn cloud_members(
-    snapshot: &Snapshot,
-    missing_voters: BTreeMap<NodeId, String>,
-) -> Vec<CloudMember> {
+fn cloud_members(snapshot: &Snapshot, missing_voters: BTreeMap<NodeId, Host>) -> Vec<CloudMember> {
     let listed = &snapshot.membership.members;
     let mut members: Vec<_> = listed.values().filter_map(CloudMember::of).collect();
 
-    for (id, instance) in missing_voters {
+    for (id, host) in missing_voters {
         if listed.get(&id).and_then(CloudMember::of).is_none() {
-            members.push(CloudMember::of_forgotten_voter(id, instance));
+            members.push(CloudMember::of_forgotten_voter(id, host));
         }
     }
     members
