@@ -6,10 +6,12 @@ from contextlib import ExitStack
 
 import pytest
 from aws_double import SPEC, Group, require_aws, serve_aws
+from cluster import documented
 from hosts import AGENT, consistently, eventually
 from test_upgrade import released_agent
 
 SERVERS = ["galera", "minio", "vault"]
+GALERA_DATA = "/var/lib/galera/data"
 # How a user of 0.7.0 or 0.8.0 starts MinIO. The voters of 0.7.0 have no address.
 MINIO_FROM_VOTERS = r"""
 until voters=$(curl -fsS localhost:7947/v1/bootstrap | jq -r '.voters[]? | .addr // .name' | cut -d: -f1 | grep .)
@@ -28,6 +30,8 @@ class Deployment:
         self.seats = []
         self.ordinals = {}
         self.writer = self.identity = None
+        # A program that replaces the system's curl on new hosts.
+        self.curl = None
 
     def launch(self):
         """Adds a host with the commands of the example's README. Nothing is started."""
@@ -37,6 +41,8 @@ class Deployment:
         host = self.group.launch()
         host.check("rm -r /etc/chronik-agent")
         host.commands = {"agent": agent, "server": server}
+        if self.curl:
+            (host.dir / "bin/curl").symlink_to(self.curl)
         return host
 
     def form(self):
@@ -259,6 +265,22 @@ def test_volume_moves_to_a_new_host_and_keeps_its_ordinal(deploy, record_propert
 
 
 @pytest.mark.nightly
+@pytest.mark.parametrize("server", ["minio", "vault"])
+def test_example_replaces_a_host_with_the_oldest_curl(oldest_curl, deploy, record_property, server):
+    deployment = deploy(server)
+    deployment.curl = oldest_curl
+    creator = deployment.form()
+
+    deployment.terminate(creator)
+    deployment.hand_over(creator, deployment.launch().start())
+    deployment.settle()
+
+    if server == "minio":
+        eventually(lambda: any('"objects_scanned"' in host.log("server") for host in deployment.seats))
+    record_property("writes", deployment.writer.verify())
+
+
+@pytest.mark.nightly
 def test_galera_admits_no_server_without_its_certificate(deploy):
     deployment = deploy("galera")
     creator = deployment.form()
@@ -326,6 +348,96 @@ def test_galera_restarts_only_from_the_newest_data(deploy, record_property):
     first.kill("server")
     first.start()
     deployment.settle()
+    record_property("writes", deployment.writer.verify())
+
+
+def has_erased_position(host):
+    return "00000000-0000" in host.check(f"cat {GALERA_DATA}/grastate.dat")
+
+
+def cut_power_in_alter_table(deployment, hosts):
+    """Kills `hosts` while each of them runs the statement."""
+    table = "CREATE TABLE slow (id INT PRIMARY KEY); INSERT INTO slow SELECT seq FROM seq_1_to_20000"
+    hosts[0].check(f"mariadb test -e '{table}'")
+    deployment.writer.wait_for_progress()
+    for host in hosts:
+        eventually(lambda host=host: not has_erased_position(host) and host.run(f"test -e {GALERA_DATA}/complete").ok)
+
+    alter = "ALTER TABLE slow ADD digest CHAR(32) AS (MD5(REPEAT(id, 1000000))) STORED"
+    with ThreadPoolExecutor(len(hosts) + 1) as pool:
+        pool.submit(hosts[0].run, f"mariadb test -e '{alter}'")
+        try:
+            eventually(lambda: all(map(has_erased_position, hosts)))
+        finally:
+            list(pool.map(lambda host: host.kill(), hosts))
+    assert all(map(has_erased_position, hosts))
+
+
+def assert_galera_stays_stopped(deployment):
+    for host in deployment.seats:
+        host.start()
+    for host in deployment.seats:
+        eventually(lambda host=host: host.check(f"socat -u TCP:{host.ip}:4570 -").startswith("stopped"))
+    consistently(lambda: all(it.check("cat /run/galera-state").startswith("stopped") for it in deployment.seats), 15)
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("stopped", [0, 1, 2], ids="{}-stopped-earlier".format)
+def test_galera_restarts_after_a_power_cut_in_alter_table(deploy, record_property, stopped):
+    deployment = deploy("galera")
+    deployment.form()
+    # These hosts keep their saved positions, but lack the later writes.
+    for host in deployment.seats[:stopped]:
+        host.stop()
+        deployment.writer.wait_for_progress()
+
+    cut_power_in_alter_table(deployment, deployment.seats[stopped:])
+    for host in deployment.seats:
+        host.start()
+
+    deployment.settle()
+    for host in deployment.seats:
+        assert deployment.kind.query(host, "SELECT COUNT(*) FROM test.slow") == ((20000,),)
+    assert len({deployment.kind.query(host, "SHOW CREATE TABLE test.slow") for host in deployment.seats}) == 1
+    record_property("writes", deployment.writer.verify())
+
+
+@pytest.mark.nightly
+def test_galera_restarts_from_neither_an_unproven_copy_nor_an_older_one(deploy, record_property):
+    deployment = deploy("galera")
+    deployment.form()
+    *older, newest = deployment.seats
+    for host in older:
+        host.stop()
+        deployment.writer.wait_for_progress()
+    cut_power_in_alter_table(deployment, [newest])
+
+    # An interrupted state transfer leaves the same files.
+    newest.check(f"rm {GALERA_DATA}/complete")
+    assert_galera_stays_stopped(deployment)
+
+    newest.stop("server")
+    newest.check(documented("examples/galera/README.md", "## If the cluster stays stopped"))
+    newest.start()
+    deployment.settle()
+    record_property("writes", deployment.writer.verify())
+
+
+@pytest.mark.nightly
+def test_galera_does_not_take_inconsistent_data_for_complete(deploy, record_property):
+    deployment = deploy("galera")
+    damaged = deployment.form()
+    other = deployment.seats[1]
+    starts = damaged.services["server"].starts
+
+    damaged.check("mariadb test -e 'SET wsrep_on = OFF; INSERT INTO numbers VALUES (-1), (-2)'")
+    other.check("mariadb test -e 'INSERT INTO numbers VALUES (-1)'")
+    eventually(lambda: has_erased_position(damaged) and not damaged.run(f"test -e {GALERA_DATA}/complete").ok)
+    assert damaged.services["server"].starts == starts
+
+    deployment.restart(signal.SIGKILL)
+    deployment.settle()
+    assert all(-2 not in deployment.kind.read(host) for host in deployment.seats)
     record_property("writes", deployment.writer.verify())
 
 
