@@ -143,7 +143,8 @@ mod tests {
             }
         }
 
-        assert_eq!(checked, STATES.iter().map(|(.., names)| names.len()).sum());
+        let rows: usize = STATES.iter().map(|(.., names)| names.len()).sum();
+        assert_eq!(checked, rows);
     }
 
     #[test]

@@ -161,13 +161,13 @@ mod tests {
         let impersonated = json!({"source_credentials": account});
 
         for json in [&account, &impersonated] {
-            let error = refuse_proxied_source(json, &proxy().build()).unwrap_err();
+            let error = refuse_proxied_source(json, &proxy().build_lossy()).unwrap_err();
             assert!(
                 error.ends_with("add 169.254.169.254 to NO_PROXY"),
                 "{error}"
             );
 
-            let exempt = proxy().no("169.254.169.254").build();
+            let exempt = proxy().no("169.254.169.254").build_lossy();
             assert_eq!(refuse_proxied_source(json, &exempt), Ok(()));
         }
     }
