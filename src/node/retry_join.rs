@@ -540,7 +540,7 @@ mod tests {
             }
 
             assert_eq!(
-                listing(&found, &about).own_launch,
+                listing("aws", &found, &about).own_launch,
                 Some(expected),
                 "{hosts:?}"
             );

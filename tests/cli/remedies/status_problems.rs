@@ -30,7 +30,7 @@ const TESTS: [(&str, &str); 21] = [
     ),
     (
         "CopiesMissing",
-        "joining_server_is_no_copy_until_it_reports_later",
+        "joining_server_is_no_copy_until_its_directory_has_data",
     ),
     (
         "DataRefused",
