@@ -340,7 +340,10 @@ impl JoinState {
 
     /// Records that the agent at `addr` belongs to another cluster of the same name. An operator's join of it ends.
     pub(super) fn mark_foreign(&mut self, addr: SocketAddr) {
-        self.operator_addrs.remove(&addr);
+        // A join round may get there before the operator's own dial, which must still reach the same refusal.
+        if self.joins.pending.is_empty() {
+            self.operator_addrs.remove(&addr);
+        }
         if self.seeds.contains(&addr) {
             self.protocol_checks.record_foreign(addr);
         }
