@@ -53,6 +53,7 @@ fn commands_agree_on_each_host_and_keep_its_values_whole() {
     );
     for (row, role) in rows.iter().zip(roles) {
         assert!(row.contains(&role), "{members}");
+        assert_eq!(row.contains(&"waiting"), role == "server", "{members}");
     }
     assert!(
         members.contains("web failing (connection refused)"),
@@ -69,6 +70,10 @@ fn commands_agree_on_each_host_and_keep_its_values_whole() {
         assert_eq!(row[2], roles[position], "{servers}");
     }
     assert!(servers.contains(&names[3]), "{servers}");
+    let piped = run(["servers", &first.http_flag()]).stdout;
+    let mut piped_rows = host_rows(&piped);
+    piped_rows.sort_by_key(|row| names.iter().position(|name| name == row[0]));
+    assert_eq!(Vec::from_iter(piped_rows.iter().map(|row| row[2])), roles);
 
     let listed = first.get("/v1/members").json();
     for columns in [60, 80, 120] {

@@ -6,9 +6,12 @@ use serde_json::{Value, json};
 
 use super::require_commands;
 use crate::{
-    api::token::{TOKEN, start_with_token},
+    api::{
+        bootstrap::wait_until,
+        token::{TOKEN, start_with_token},
+    },
     support::{
-        cluster::{start_ec2_fleet, start_trio},
+        cluster::{addrs, start, start_ec2_fleet, start_trio},
         process::AgentProcess,
     },
 };
@@ -90,6 +93,80 @@ fn web_ui_says_when_its_data_is_outdated() {
         SCENARIOS,
         &["stopped_agent", &page_of(&agent), &agent.pid().to_string()],
     );
+}
+
+#[test]
+#[ignore = "needs Chromium: tests/run --all"]
+fn web_ui_shows_the_seats_their_copies_and_the_waiting_host() {
+    let [a, b, c] = start_trio(&["--profile=local"]);
+    wait_until(&a, "/v1/status", |status| status["health"] == "healthy");
+
+    let seed = a.get("/v1/self").json()["addr"]
+        .as_str()
+        .unwrap()
+        .to_owned();
+    let flags = ["--join", &seed, "--bootstrap-expect=3", "--profile=local"];
+    let waiting = start("d", &addrs(1).0[0], &flags);
+
+    run_with_agents("seats", &[&a, &b, &c, &waiting]);
+}
+
+#[test]
+#[ignore = "needs Chromium: tests/run --all"]
+fn web_ui_shows_vacant_seats_as_faults() {
+    let (_, addr) = addrs(1);
+    let mut alone = start("box", &addr, &["--bootstrap-expect=1"]);
+    wait_until(&alone, "/v1/status", |status| status["health"] == "healthy");
+
+    alone.kill();
+    let flags = ["--bind", &addr, "--join", &addr, "--bootstrap-expect=3"];
+    let grown = AgentProcess::launch(alone.dir.clone(), &flags);
+
+    run_script(SCENARIOS, &["vacant_seats", &page_of(&grown)]);
+}
+
+#[test]
+#[ignore = "needs Chromium: tests/run --all"]
+fn web_ui_follows_a_service_and_keeps_its_history() {
+    let (addrs, seeds) = addrs(2);
+    let service = ["--endpoint=web=:8080", "--endpoint-check=web=tcp"];
+    let web = start("web-1", &addrs[0], &service);
+    let watcher = start("watcher", &addrs[1], &["--join", &seeds]);
+
+    run_with_agents("service", &[&watcher, &web]);
+}
+
+#[test]
+#[ignore = "needs Chromium: tests/run --all"]
+fn web_ui_follows_the_verdict_in_the_background_and_says_when_its_agent_has_left() {
+    let agents = start_trio(&["--profile=local"]);
+
+    run_with_agents("departures", &agents.each_ref());
+}
+
+#[test]
+#[ignore = "needs Chromium: tests/run --all"]
+fn web_ui_keeps_the_open_details_in_the_url_and_fits_a_phone() {
+    run_on_fleet("link_on_phone");
+}
+
+#[test]
+#[ignore = "needs Chromium: tests/run --all"]
+fn web_ui_tells_a_proxy_from_its_agent() {
+    let agent = AgentProcess::start(&[]);
+
+    run_script(SCENARIOS, &["proxy", &page_of(&agent)]);
+}
+
+/// Runs a scenario on the first agent's page. It gets the program, and `HTTP_ADDRESS,PID` for each agent.
+fn run_with_agents(scenario: &str, agents: &[&AgentProcess]) {
+    let page = page_of(agents[0]);
+    let describe = |agent: &&AgentProcess| format!("{},{}", agent.http, agent.pid());
+    let agents = Vec::from_iter(agents.iter().map(describe));
+
+    let mut arguments = vec![scenario, &page, env!("CARGO_BIN_EXE_chronik-agent")];
+    arguments.extend(agents.iter().map(String::as_str));
+    run_script(SCENARIOS, &arguments);
 }
 
 fn run_on_fleet(scenario: &str) {

@@ -20,6 +20,12 @@ pub struct Hosts {
     pub(crate) complete: bool,
     /// The members, and the voters that this agent has not seen, sorted by name in natural order.
     pub hosts: Vec<Host>,
+    /// The seats in order; empty unless the agents keep the list of voters.
+    #[serde(default)]
+    pub(crate) seats: Vec<Seat>,
+    /// The latest changes of health and of seats that this agent has seen, oldest first.
+    #[serde(default)]
+    pub(crate) changes: Vec<HostChange>,
 }
 
 /// A host, as it is shown to people.
@@ -40,8 +46,14 @@ pub struct Host {
     pub server: ServerSummary,
     /// The time at which the state in `health` began; null if that is not known.
     pub since: Option<Time>,
+    /// The time since which the responding agent has known the host to be in that state; null if it has not seen the host.
+    #[serde(default)]
+    pub observed_since: Option<Time>,
     /// The host's part in the cluster.
     pub role: HostRole,
+    /// True if the host has no vote, and could take the place of a voter.
+    #[serde(default)]
+    pub(crate) waiting: bool,
     /// The most serious state of the host's agent, server and services.
     pub health: HostHealth,
     /// What is unusual about the host, apart from `status`, in a few words each. The wording may change.
@@ -74,6 +86,33 @@ pub(crate) struct HostService {
     pub(crate) failure: Option<String>,
 }
 
+/// A place on the agents' list of voters.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct Seat {
+    /// The seat's number, as in `GET /v1/peers`; null if it has none yet.
+    #[serde(rename = "seat")]
+    pub(crate) number: Option<u32>,
+    /// The id of the holder's agent; null if the seat is vacant.
+    pub(crate) id: Option<NodeId>,
+    /// The holder's name; null if the seat is vacant.
+    pub(crate) name: Option<String>,
+    /// The holder's health, but at least `warning` if there is a `gap`. It is `failed` if the seat is vacant.
+    pub(crate) health: HostHealth,
+    /// Why the seat is no complete copy; null if it is one. The wording may change.
+    pub(crate) gap: Option<String>,
+}
+
+/// A change of some hosts' health, or of a seat's holder.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct HostChange {
+    /// The time at which the responding agent saw the change.
+    pub(crate) at: Time,
+    /// True if the new state is a fault.
+    pub(crate) faulty: bool,
+    /// A description of the change. The wording may change.
+    pub(crate) text: String,
+}
+
 impl Hosts {
     pub fn faulty(&self) -> impl Iterator<Item = &Host> {
         let hosts = self.hosts.iter();
@@ -90,6 +129,7 @@ impl Host {
     pub fn summary(&self) -> String {
         let mut parts = vec![agent_word(self.status)];
         parts.extend_from_slice(&self.remarks);
+        parts.extend(self.waiting.then(|| "waiting".to_owned()));
         parts.join(", ")
     }
 }

@@ -2,13 +2,18 @@
 //!
 //! The counts, the problems about hosts, `/v1/hosts` and the status page all come from this one description.
 
-use std::{collections::BTreeMap, fmt, net::SocketAddr, time::Instant};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    net::SocketAddr,
+};
 
 use chronik_core::{
     bootstrap::Attestation,
     membership::{Member, MemberStatus, Membership, Reach},
     node::{EndpointName, NodeId, Role},
     problem_code::Code,
+    succession,
     view::check_failures::FailureKind,
 };
 use schemars::JsonSchema;
@@ -30,8 +35,8 @@ pub struct HostState {
     pub agent: Option<MemberStatus>,
     pub role: HostRole,
     pub health: HostHealth,
-    /// When `health` began, if that is known.
-    pub since: Option<Instant>,
+    /// True if the host has no vote, and could take the place of a voter.
+    pub is_waiting: bool,
     pub server: ServerSummary,
     pub services: Vec<Service>,
     pub remarks: Vec<Remark>,
@@ -103,6 +108,7 @@ pub struct AgentCounts {
 pub(super) fn describe_all(facts: &Facts<'_>, voters: &[VoterState]) -> Vec<HostState> {
     let successors = Successors::of(facts.membership);
     let has_only_agents = facts.has_only_agents();
+    let waiting = waiting_hosts(facts);
 
     let mut hosts = Vec::with_capacity(facts.membership.members.len());
     for member in facts.membership.members.values() {
@@ -110,7 +116,7 @@ pub(super) fn describe_all(facts: &Facts<'_>, voters: &[VoterState]) -> Vec<Host
         match voters.iter().find(|voter| voter.id == Some(member.id)) {
             Some(voter) => host.add_vote(voter, has_only_agents),
             None if successors.has_replaced(member) => host.mark_replaced(),
-            None => {}
+            None => host.is_waiting = waiting.contains(&member.id),
         }
         hosts.push(host);
     }
@@ -121,6 +127,28 @@ pub(super) fn describe_all(facts: &Facts<'_>, voters: &[VoterState]) -> Vec<Host
         hosts.push(host);
     }
     hosts
+}
+
+/// Returns the hosts that want a seat, or, if a server lists the voters, those whose servers are empty or learners.
+fn waiting_hosts(facts: &Facts<'_>) -> BTreeSet<NodeId> {
+    let Some(cluster) = &facts.bootstrap.cluster else {
+        return BTreeSet::new();
+    };
+
+    let has_seats = facts.cluster_of_agents().is_some();
+    let wants_vote = |member: &&Member| {
+        if has_seats {
+            succession::seeks_vote(member)
+        } else {
+            member.bootstrap.attestation == Attestation::Empty
+                || role_without_vote(facts, member) == HostRole::Learner
+        }
+    };
+    succession::waiting_hosts(cluster, facts.membership)
+        .filter(wants_vote)
+        .map(|member| member.id)
+        .filter(|id| !facts.contact.unreachable.contains(id))
+        .collect()
 }
 
 /// Marks the hosts that nothing else shows to be faulty, although one of the `problems` is about them.
@@ -201,7 +229,7 @@ impl HostState {
                 MemberStatus::Failed => HostHealth::Failed,
                 MemberStatus::Left => HostHealth::Left,
             },
-            since: Some(member.since),
+            is_waiting: false,
             server: ServerSummary::Unknown,
             services: services::of(member, facts.contact.view),
             remarks: Vec::new(),
@@ -225,7 +253,7 @@ impl HostState {
             agent: None,
             role: HostRole::Voter,
             health: HostHealth::Failed,
-            since: None,
+            is_waiting: false,
             server: ServerSummary::Unknown,
             services: Vec::new(),
             remarks: Vec::new(),
@@ -287,7 +315,6 @@ impl HostState {
             let server = ServerSummary::of(voter.server, voter.progress, voter.is_leader);
             self.add_voter_server(server);
         }
-        self.since = voter.down_since.or(self.since);
     }
 
     fn add_voter_server(&mut self, server: ServerSummary) {
@@ -320,11 +347,7 @@ impl HostState {
     }
 
     fn remark(&mut self, health: HostHealth, remark: Remark) {
-        // Gossip says only since when the agent has had its status.
-        if health > self.health {
-            self.health = health;
-            self.since = None;
-        }
+        self.health = self.health.max(health);
         self.remarks.push(remark);
     }
 }

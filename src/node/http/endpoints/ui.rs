@@ -21,6 +21,7 @@ const PAGE: &str = concat!(
     include_str!("ui/filters.js"),
     include_str!("ui/client.js"),
     include_str!("ui/overview.js"),
+    include_str!("ui/seats.js"),
     include_str!("ui/hosts.js"),
     include_str!("ui/agent.js"),
     include_str!("ui/main.js"),

@@ -1,5 +1,7 @@
 //! Handles `GET /v1/hosts`, which describes each host for people.
 
+pub(super) mod history;
+mod seats;
 #[cfg(test)]
 mod tests;
 
@@ -14,6 +16,7 @@ use chronik_core::{
 };
 use chronik_rules::status::{HostState, Status};
 
+use self::history::HostHistory;
 use crate::{
     api::{
         Time,
@@ -40,25 +43,34 @@ pub(crate) async fn get(
 
     let snapshot = api.handle.snapshot();
     let status = api.handle.assess(&snapshot);
+    let history = api.handle.operator.status.get().hosts.clone();
 
-    let body = json(&to_api_hosts(&status, &snapshot));
+    let body = json(&to_api_hosts(&status, &history, &snapshot));
     Ok(IndexedResponse::with_content_etag(snapshot.membership.index, body).to_response(&headers))
 }
 
-fn to_api_hosts(status: &Status, snapshot: &Snapshot) -> Hosts {
-    let hosts = status.hosts.iter().map(|host| to_api_host(host, snapshot));
+fn to_api_hosts(status: &Status, history: &HostHistory, snapshot: &Snapshot) -> Hosts {
+    let hosts = status
+        .hosts
+        .iter()
+        .map(|host| to_api_host(host, history, snapshot));
     let mut hosts = Vec::from_iter(hosts);
     hosts.sort_by(|one, other| alphanumeric_sort::compare_str(&one.name, &other.name));
 
     Hosts {
         complete: snapshot.view.is_complete(),
         hosts,
+        seats: seats::describe(status, &snapshot.roster.list),
+        changes: history.changes.iter().cloned().collect(),
     }
 }
 
-fn to_api_host(host: &HostState, snapshot: &Snapshot) -> Host {
+fn to_api_host(host: &HostState, history: &HostHistory, snapshot: &Snapshot) -> Host {
     let member = host.id.and_then(|id| snapshot.membership.members.get(&id));
     let version = host.id.and_then(|id| snapshot.versions.get(&id));
+
+    let period = member.map(|member| history.period_of(host, member, snapshot));
+    let time = |at| Time::at(&snapshot.about, at);
 
     let services = host.services.iter().filter_map(|service| {
         Some(HostService {
@@ -81,8 +93,10 @@ fn to_api_host(host: &HostState, snapshot: &Snapshot) -> Host {
         addr: member.map(|member| member.addr),
         status: host.agent,
         server: host.server,
-        since: host.since.map(|at| Time::at(&snapshot.about, at)),
+        since: period.and_then(|period| period.start()).map(time),
+        observed_since: period.map(|period| time(period.observed_since)),
         role: host.role,
+        waiting: host.is_waiting,
         health: host.health,
         remarks: host.remarks.iter().map(ToString::to_string).collect(),
         datacenter: datacenter::of(&tags).map(str::to_owned),

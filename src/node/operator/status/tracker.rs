@@ -1,13 +1,16 @@
 //! Follows the status from one snapshot to the next.
 
+use std::sync::Arc;
+
 use chronik_rules::status::{Condition, Status};
 
-use super::{report::Sources, state::StatusInputs};
+use super::{hosts_endpoint::history::HostHistory, report::Sources, state::StatusInputs};
 use crate::api::{Time, status::ClusterStatus};
 
 #[derive(Default)]
 pub(crate) struct StatusTracker {
     last: Option<ClusterStatus>,
+    hosts: Arc<HostHistory>,
     /// True if the last status differs from the one before.
     pub(crate) has_changed: bool,
     /// The value of the tag that tells the others of this host's part in the status.
@@ -21,11 +24,19 @@ impl StatusTracker {
         self.has_changed = shown != self.last;
         self.last = shown;
         self.condition = status.condition.as_ref().map(Condition::encode);
+        if let Some(hosts) = self.hosts.next(&status, sources.snapshot, sources.view) {
+            self.hosts = Arc::new(hosts);
+        }
         status
     }
 
-    /// Ends the long polls if the status has changed.
+    /// Publishes the history of the hosts, and ends the long polls if the status has changed.
     pub(crate) fn publish(&self, inputs: &StatusInputs, index_base: u64) {
+        if !Arc::ptr_eq(&inputs.get().hosts, &self.hosts) {
+            inputs
+                .state
+                .update(|state| state.hosts = self.hosts.clone());
+        }
         if self.has_changed {
             inputs
                 .state

@@ -14,7 +14,7 @@ use chronik_core::{
 use chronik_node::api::{
     self, Member,
     bootstrap::ServerState,
-    hosts::{HostHealth, Hosts},
+    hosts::{Host, HostHealth, Hosts},
 };
 use chronik_rules::status::{Remark, ServerSummary};
 use clap::{
@@ -235,7 +235,7 @@ const WIDE_ONLY_COLUMNS: [&str; 3] = ["ENDPOINTS", "TAGS", "ID"];
 const OPTIONAL_COLUMNS: [&str; 4] = ["RTT", "FOR", "VERSION", "ROLE"];
 
 /// Returns the heading and one row per member, with all columns. `*` marks this agent, and `FOR` is the time for which
-/// the member has had its status. On a terminal, that includes the remarks, whose time may be unknown.
+/// the member has had its status. On a terminal, it is that of its health, after `>` if this agent missed its start.
 fn wide_rows(members: &[Member], hosts: Option<&Hosts>, is_terminal: bool) -> Vec<Vec<String>> {
     let described = hosts.iter().flat_map(|hosts| &hosts.hosts);
     let described: BTreeMap<_, _> = described.map(|host| (host.id, host)).collect();
@@ -262,11 +262,15 @@ fn wide_rows(members: &[Member], hosts: Option<&Hosts>, is_terminal: bool) -> Ve
         let host = described
             .get(&Some(member.id))
             .filter(|host| host.status == Some(member.status));
-        let (summary, since, role) = match host {
-            Some(host) => (host.summary(), host.since, host.role.word().to_owned()),
+        let (summary, lasted, role) = match host {
+            Some(host) => (
+                host.summary(),
+                age_of_health(host),
+                host.role.word().to_owned(),
+            ),
             None => (
                 announced_summary(member),
-                Some(member.since),
+                age(member.since),
                 member.role.to_string(),
             ),
         };
@@ -275,20 +279,18 @@ fn wide_rows(members: &[Member], hosts: Option<&Hosts>, is_terminal: bool) -> Ve
             .rtt_s
             .map_or_else(|| "-".to_owned(), |rtt| format!("{:.1} ms", rtt * 1e3));
         rows.push(vec![
-            mark,
-            name,
-            addr,
-            summary,
-            since.map_or_else(|| "-".to_owned(), age),
-            rtt,
-            role,
-            endpoints,
-            tags,
-            id,
-            version,
+            mark, name, addr, summary, lasted, rtt, role, endpoints, tags, id, version,
         ]);
     }
     rows
+}
+
+fn age_of_health(host: &Host) -> String {
+    match (host.since, host.observed_since) {
+        (Some(since), _) => age(since),
+        (None, Some(observed)) => format!(">{}", age(observed)),
+        (None, None) => "-".to_owned(),
+    }
 }
 
 /// Returns the status of a member with its fields in `/v1/members`, for a pipe and if `/v1/hosts` fails.

@@ -53,10 +53,19 @@ pub(crate) async fn run(args: &ServersArgs, output: &mut Output<'_>) -> Result<O
         Format::Table
     };
 
+    let shows_roles = !matches!(
+        args.format,
+        Some(MembersFormat::Json | MembersFormat::Template)
+    );
+
     // For JSON, `view.run` prints the response itself, and discards what this closure writes to standard output.
     let show = async |client: &Client, response: &RawApiResponse, output: &mut Output<'_>| {
         let list: ServerList = client.parse(PATH, response)?;
-        let hosts = client.hosts_for(output.terminal).await;
+        let hosts = if shows_roles {
+            Box::pin(client.get_json("/v1/hosts")).await.ok()
+        } else {
+            None
+        };
         print(args, &list.servers, hosts.as_ref(), output)?;
         if list.stale {
             writeln!(
@@ -95,7 +104,7 @@ fn print(
         // For JSON, the caller has printed the response and discards this output.
         Some(MembersFormat::Json) | None => {
             for server in servers {
-                writeln!(output.out, "{}", row(server, None, false).join("\t"))?;
+                writeln!(output.out, "{}", row(server, hosts, false).join("\t"))?;
             }
         }
     }
@@ -177,7 +186,7 @@ fn print_table(
 }
 
 fn row(server: &UsableServer, hosts: Option<&Hosts>, is_terminal: bool) -> [String; 6] {
-    // Without a description, as in a pipe, `voter` stands for every server that does not lead.
+    // Without a description, as from the port of `--metrics`, `voter` stands for every server that does not lead.
     let role = match hosts.and_then(|hosts| hosts.get(server.id)) {
         _ if server.leader => "leader",
         Some(host) => host.role.word(),

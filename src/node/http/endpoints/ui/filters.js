@@ -1,4 +1,4 @@
-// Keeps the search, the filters and the order in the URL, and applies them to the hosts.
+// Keeps the search, the filters, the order and the open details in the URL, and applies them to the hosts.
 
 const NO_FILTERS = { q: "", state: "", zone: "", role: "", service: "" };
 
@@ -9,14 +9,14 @@ const SORT_KEYS = {
   location: locationOf,
   addr: host => host.addr ?? "",
   remarks: describe,
-  since: host => -Date.parse(host.since) || 0,
+  since: host => -Date.parse(host.observed_since) || 0,
   version: host => host.version ?? "",
 };
 
-// `sort` names a column, after a minus sign if the order is descending.
+// `sort` names a column, after a minus sign if the order is descending. `open` has the keys of hosts and the ids of sections.
 function readFilters() {
   const query = new URLSearchParams(location.search);
-  const filters = {};
+  const filters = { open: query.getAll("open") };
   for (const name of [...Object.keys(NO_FILTERS), "sort"]) {
     filters[name] = query.get(name) ?? "";
   }
@@ -24,9 +24,16 @@ function readFilters() {
 }
 
 function urlWith(changes) {
-  const filters = Object.entries({ ...readFilters(), ...changes });
+  const { open, ...others } = { ...readFilters(), ...changes };
+  const filters = [...Object.entries(others), ...open.map(key => ["open", key])];
   const query = new URLSearchParams(filters.filter(([, value]) => value !== "")).toString();
   return location.pathname + (query && `?${query}`);
+}
+
+// Opening or closing details is no step in the browser's history.
+function setOpen(key, isOpen) {
+  const others = readFilters().open.filter(other => other !== key);
+  history.replaceState(null, "", urlWith({ open: isOpen ? [...others, key] : others }));
 }
 
 const hasFilter = filters => Object.keys(NO_FILTERS).some(name => filters[name] !== "");
@@ -51,7 +58,7 @@ function selectHosts(hosts, filters) {
 }
 
 function passesFilters(host, { state, zone, role, service }) {
-  const hasState = state === "" || state === host.health || (state === "faulty" && isFaulty(host));
+  const hasState = state === "" || state === host.health || (state === "faulty" && isFaulty(host)) || (state === "waiting" && host.waiting);
   const hasRole = role === "" || role === host.role || (role === "voter" && hasVote(host));
   const hasZone = zone === "" || zone === locationOf(host);
   const hasService = service === "" || host.services.some(({ name }) => name === service);
@@ -61,10 +68,8 @@ function passesFilters(host, { state, zone, role, service }) {
 function containsAll(host, words) {
   if (words.length === 0) return true;
 
-  const tags = Object.entries(host.tags).map(([key, value]) => `${key}=${value}`);
   const services = host.services.map(({ name, addr }) => `${name}=${addr}`);
-  const fields = [host.name, host.addr, host.instance, host.role, host.health, host.version, locationOf(host), describe(host)];
-  const text = [...fields, ...tags, ...services].join(" ").toLowerCase();
+  const text = [host.health, ...services, ...hostFacts(host).flatMap(([, lines]) => lines)].join(" ").toLowerCase();
 
   // A short word would occur in some random id.
   const isId = word => word.length >= 8 && host.id?.startsWith(word);

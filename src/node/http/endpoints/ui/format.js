@@ -10,6 +10,7 @@ const STATES = {
   left: "Left",
 };
 const STATE_ORDER = Object.keys(STATES);
+const SERVICE_STATES = { passing: "passing", failing: "failing", unchecked: "no check", draining: "draining", down: "down with its server", unknown: "unknown without its agent" };
 const NO_ZONE = "no zone";
 
 const compareText = new Intl.Collator("en", { numeric: true }).compare;
@@ -19,10 +20,35 @@ const hasVote = host => host.role === "leader" || host.role === "voter";
 const keyOfHost = host => host.id ?? host.name;
 const locationOf = host => [host.datacenter, host.zone].filter(Boolean).join(" / ") || NO_ZONE;
 
-// Says what is unusual about a host, in the words of `chronik-agent members`.
+// Returns the column STATUS of `chronik-agent members`.
+const hostSummary = host => [host.status ?? "not seen", ...host.remarks, ...(host.waiting ? ["waiting"] : [])].join(", ");
+
+// Says what is unusual about a host, in the same words.
 function describe(host) {
   const status = host.status === "alive" ? [] : [host.status ?? "not seen"];
   return [...status, ...host.remarks].join(", ");
+}
+
+const describeService = ({ name, addr, state, failure }) => `${name} at ${addr}: ${SERVICE_STATES[state]}${failure ? ` (${failure})` : ""}`;
+
+// Returns the labels and the lines of a host's details that do not change with time. The search reads the same lines.
+function hostFacts(host) {
+  return [
+    ["Name", [host.self ? `${host.name} (this agent)` : host.name]],
+    ["Status", [hostSummary(host)]],
+    ["Role", [host.role]],
+    ["Zone", [locationOf(host)]],
+    ["Address", [host.addr]],
+    ["Instance", [host.instance]],
+    ["Services", host.services.map(describeService)],
+    ["Tags", Object.entries(host.tags).map(([key, value]) => `${key}=${value}`)],
+    ["Version", [host.version]],
+  ].map(([label, lines]) => [label, lines.filter(Boolean)]);
+}
+
+// Returns a button that opens the host's details.
+function hostButton(host, label) {
+  return element("button", { type: "button", class: "plain", "data-host": keyOfHost(host), title: host.name }, label);
 }
 
 function cell(health, attributes = {}) {

@@ -12,13 +12,12 @@ const COLUMNS = {
 };
 // Further rows are shown on request, so that an update stays quick.
 const MAX_ROWS = 250;
-const SERVICE_STATES = { passing: "passing", failing: "failing", unchecked: "no check", draining: "draining", down: "down with its server", unknown: "unknown without its agent" };
 const PATHS = { stream: "over TCP only", others: "only through other members" };
 
 function showFilters({ hosts }, filters) {
   const choices = values => [...new Set(values)].sort(compareText).map(value => [value, value]);
 
-  showSelect("state", "All states", [["faulty", "Any fault"], ...Object.entries(STATES)], filters);
+  showSelect("state", "All states", [["faulty", "Any fault"], ...Object.entries(STATES), ["waiting", "Waiting"]], filters);
   showSelect("zone", "All zones", choices(hosts.map(locationOf)), filters);
   showSelect("role", "All roles", choices(hosts.map(host => host.role)), filters);
   showSelect("service", "All services", choices(hosts.flatMap(host => host.services.map(({ name }) => name))), filters);
@@ -40,7 +39,7 @@ function showSelect(name, all, choices, filters) {
 
 function showHosts(model, filters) {
   const selected = selectHosts(model.hosts, filters);
-  const isOpen = host => model.open.has(keyOfHost(host));
+  const isOpen = host => filters.open.includes(keyOfHost(host));
   const shown = selected.filter((host, position) => position < MAX_ROWS || model.showsAll || isOpen(host));
 
   const rows = shown.flatMap(host => (isOpen(host) ? [hostRow(host, true, model), detailsRow(host, model)] : [hostRow(host, false, model)]));
@@ -68,7 +67,8 @@ function headingRow(order) {
 function hostRow(host, isOpen, { domain }) {
   const key = keyOfHost(host);
   const fault = describe(host);
-  const services = host.services.map(({ name, state }) => (state === "passing" ? `${name} passing` : name)).join(", ");
+  const services = host.services.map(({ name, state }) => (state === "passing" ? `${name} passing` : name));
+  const remarks = fault || [...(host.waiting ? ["waiting"] : []), ...services].join(", ");
   const zone = host.zone ?? host.datacenter ?? "";
 
   return element("tr", { "data-key": key, "data-toggle": key },
@@ -78,30 +78,21 @@ function hostRow(host, isOpen, { domain }) {
     element("td", { class: "role" }, host.role),
     element("td", { class: "location", title: locationOf(host) }, zone),
     element("td", { class: "addr", title: host.addr }, host.addr),
-    element("td", { class: `remarks ${fault ? host.health : "faint"}`, title: fault || services }, fault || services),
-    element("td", { class: "since" }, host.since && age(host.since)),
+    element("td", { class: `remarks ${fault ? host.health : "faint"}`, title: remarks }, remarks),
+    element("td", { class: "since" }, host.observed_since && `${host.since ? "" : "> "}${age(host.observed_since)}`),
     element("td", { class: "version" }, host.version));
 }
 
 function detailsRow(host, { members, status }) {
   const member = members.get(host.id);
   const lines = texts => texts.length > 0 && texts.map(text => element("div", {}, text));
-  const service = ({ name, addr, state, failure }) => `${name} at ${addr}: ${SERVICE_STATES[state]}${failure ? ` (${failure})` : ""}`;
   const problems = status.problems.filter(problem => problem.node === host.name);
 
   const facts = definitions([
-    ["Name", host.self ? `${host.name} (this agent)` : host.name],
-    ["Status", [host.status ?? "not seen", ...host.remarks].join(", ")],
-    ["Since", host.since && clock(host.since)],
+    ...hostFacts(host).map(([label, texts]) => [label, lines(texts)]),
+    ["Since", host.observed_since && `${host.since ? "" : "before "}${clock(host.observed_since)}`],
     ["Problems", problems.length > 0 && problems.map(problem => problemLines(problem, ""))],
-    ["Role", host.role],
-    ["Zone", locationOf(host)],
-    ["Address", host.addr],
-    ["Instance", host.instance],
-    ["Services", lines(host.services.map(service))],
-    ["Tags", lines(Object.entries(host.tags).map(([key, value]) => `${key}=${value}`))],
     ["Contact", member && !host.self && describeContact(member)],
-    ["Version", host.version],
     ["Id", host.id],
   ]);
   return element("tr", { class: "details", "data-key": `details ${keyOfHost(host)}` },

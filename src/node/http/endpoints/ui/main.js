@@ -6,9 +6,12 @@ const REFRESH_SECONDS = 2;
 const MIN_PAUSE_MS = 200;
 const PAUSE_MS_PER_HOST = 2;
 
+const SECTIONS = new Map([...document.querySelectorAll("details")].map(section => [section.id, section]));
+
 const emptyModel = () => ({
   status: null,
   hosts: [],
+  seats: [],
   isComplete: true,
   domain: "",
   notices: [],
@@ -18,11 +21,9 @@ const emptyModel = () => ({
   discovery: null,
   self: null,
   info: null,
-  // The time of the last response, and the same once the agent has stopped responding.
+  // The time of the last response, and why there has been none since.
   answeredAt: null,
-  lostAt: null,
-  // The keys of the hosts whose details are open.
-  open: new Set(),
+  outage: null,
   showsAll: false,
 });
 
@@ -39,6 +40,7 @@ function show() {
   setText(byId("about"), `as seen by ${model.status.node}`);
   showVerdict(model);
   showCounts(model, filters);
+  showSeats(model);
   showFleet(model);
   showServices(model);
   showFaults(model);
@@ -59,38 +61,44 @@ function showFrame(connection) {
   byId("sign-in").hidden = !needsToken;
   byId("sign-out").hidden = !hasStatus || token === null;
   byId("unreachable").hidden = hasStatus || needsToken;
-  document.body.classList.toggle("outdated", model.lostAt !== null);
+  document.body.classList.toggle("outdated", model.outage !== null);
   setText(byId("connection"), connection);
 }
 
 async function load() {
   const getIf = (isShown, path) => (isShown ? getJson(path) : null);
-  const [status, { hosts, complete }, { notices }, members, discovery, self, info] = await Promise.all([
-    getJson("status"),
+  const { open } = readFilters();
+  const needsMembers = byId("trips-section").open || open.some(key => !SECTIONS.has(key));
+
+  // The status comes first, so that the hosts tell whether the agent had begun to leave by then.
+  const status = await getJson("status", STATUS_TIMEOUT_MS);
+  const [{ hosts, seats, changes, complete }, { notices }, members, discovery, self, info] = await Promise.all([
     getJson("hosts"),
     getJson("notices"),
     // The ETag of the members ignores the time of the last contact.
-    model.open.size > 0 || byId("trips-section").open ? request("members").then(response => response.json()) : null,
+    needsMembers ? request("members").then(response => response.json()) : null,
     getIf(byId("discovery-section").open, "discovery"),
     getIf(byId("agent-section").open, "self"),
     getIf(byId("agent-section").open, "info"),
   ]);
 
-  const keys = new Set(hosts.map(keyOfHost));
+  // Such an agent no longer follows the cluster.
+  if (hosts.some(host => host.self && host.status === "left")) throw AGENT_LEFT;
+
   return {
     status,
     hosts,
+    seats,
     isComplete: complete,
     domain: commonDomain(hosts),
     notices,
-    changes: [...model.changes, ...changesBetween(model.hosts, hosts)].slice(-MAX_EVENTS),
+    changes,
     members: new Map(members?.members.map(member => [member.id, member])),
     discovery,
     self,
     info,
     answeredAt: Date.now(),
-    lostAt: null,
-    open: new Set([...model.open].filter(key => keys.has(key))),
+    outage: null,
   };
 }
 
@@ -108,6 +116,7 @@ async function refresh() {
   if (token !== sentToken) return false;
 
   const hasSignedIn = needsToken;
+  const isFirst = model.status === null;
   Object.assign(model, loaded);
   needsToken = false;
   keepingPlace(() => {
@@ -115,7 +124,22 @@ async function refresh() {
     show();
   });
   if (hasSignedIn) byId("skip").focus();
+  if (isFirst) scrollToSelection();
   return true;
+}
+
+// Brings the host that the URL has opened last into view, or else the first one that it selects.
+function scrollToSelection() {
+  const filters = readFilters();
+  const opened = filters.open.map(rowOf).findLast(Boolean);
+  const first = byId("hosts").tBodies[0].rows[0] ?? byId("matches");
+
+  if (opened) opened.scrollIntoView();
+  else if (hasFilter(filters) && first.getBoundingClientRect().bottom > innerHeight) byId("hosts-section").scrollIntoView();
+}
+
+function rowOf(key) {
+  return [...byId("hosts").tBodies[0].rows].find(row => row.dataset.key === key);
 }
 
 function showFailure(error) {
@@ -124,9 +148,13 @@ function showFailure(error) {
     return;
   }
 
-  model.lostAt = model.answeredAt;
+  // An agent that has left stays silent for that reason.
+  if (error instanceof Outage) model.outage = error;
+  else if (error instanceof SyntaxError) model.outage = OTHER_CONTENT;
+  else if (model.outage !== AGENT_LEFT) model.outage = AGENT_SILENT;
+
   needsToken = false;
-  setText(byId("unreachable"), "This agent is not responding. It may be stopped or overloaded. This page keeps trying.");
+  setText(byId("unreachable"), `${model.outage.message}. ${model.outage.advice} This page keeps trying.`);
   keepingPlace(() => {
     showFrame("reconnecting");
     show();
@@ -139,7 +167,7 @@ function askForToken(error) {
   model = emptyModel();
   needsToken = true;
 
-  const filled = "#banner, #counts, #fleet, #services, #faults, #problems, #events, select, tbody, #providers, #trips, #agent, #about";
+  const filled = "#banner, #counts, #copies, #seats, #waiting, #fleet, #services, #faults, #problems, #events, select, tbody, #providers, #trips, #agent, #about";
   for (const part of document.querySelectorAll(filled)) part.replaceChildren();
   document.title = "chronik-agent";
   setText(byId("title"), "chronik-agent");
@@ -168,18 +196,25 @@ function submitToken(event) {
 async function keepRefreshing() {
   for (;;) {
     const woken = new Promise(resolve => { wake = resolve; });
-    const isIdle = (document.hidden && model.status !== null) || (needsToken && token === null);
-    if (isIdle) {
+    if (needsToken && token === null) {
       await woken;
       continue;
     }
 
     const isLive = await refresh();
-    const pause = () => sleep(REFRESH_SECONDS * 1000);
-    const change = isLive ? awaitChange(model.status, REFRESH_SECONDS).catch(pause) : pause();
+    // A background tab does not wait on the agent, because all tabs share the browser's six connections to it.
+    const change = isLive && !document.hidden ? awaitChange(model.status, REFRESH_SECONDS).catch(handleFailedWait) : pause();
     const leastPause = sleep(MIN_PAUSE_MS + PAUSE_MS_PER_HOST * model.hosts.length);
     await Promise.race([woken, Promise.all([change, leastPause])]);
   }
+}
+
+const pause = () => sleep(REFRESH_SECONDS * 1000);
+
+// Any other failure shows in the next refresh, if it lasts.
+function handleFailedWait(error) {
+  if (error.name === "TimeoutError" && model.status !== null) showFailure(error);
+  return pause();
 }
 
 // Each choice is a step in the browser's history.
@@ -197,7 +232,7 @@ function search() {
 }
 
 function toggleHost(key) {
-  if (!model.open.delete(key)) model.open.add(key);
+  setOpen(key, !readFilters().open.includes(key));
   show();
   wake();
 }
@@ -205,14 +240,19 @@ function toggleHost(key) {
 // Opens a host's row, and removes the filters if they hide it.
 function revealHost(key) {
   const isSelected = selectHosts(model.hosts, readFilters()).some(host => keyOfHost(host) === key);
-  model.open.add(key);
-  if (isSelected) show();
-  else applyFilters(NO_FILTERS);
+  if (!isSelected) applyFilters(NO_FILTERS);
+  setOpen(key, true);
+  show();
   wake();
 
-  const row = [...byId("hosts").tBodies[0].rows].find(row => row.dataset.key === key);
+  const row = rowOf(key);
   row.scrollIntoView();
   row.querySelector("button").focus({ preventScroll: true });
+}
+
+function openSections() {
+  const { open } = readFilters();
+  for (const [id, section] of SECTIONS) section.open = open.includes(id);
 }
 
 function handleClick({ target }) {
@@ -248,7 +288,11 @@ function handleKey(event) {
 document.addEventListener("click", handleClick);
 document.addEventListener("keydown", handleKey);
 document.addEventListener("visibilitychange", () => wake());
-addEventListener("popstate", show);
+addEventListener("popstate", () => {
+  openSections();
+  show();
+  wake();
+});
 
 byId("sign-in").addEventListener("submit", submitToken);
 byId("sign-out").addEventListener("click", () => askForToken(""));
@@ -265,8 +309,12 @@ byId("show-all").addEventListener("click", () => {
 for (const name of ["state", "zone", "role", "service"]) {
   byId(`filter-${name}`).addEventListener("change", event => applyFilters({ [name]: event.target.value }));
 }
-for (const section of document.querySelectorAll("details")) {
-  section.addEventListener("toggle", () => wake());
+for (const [id, section] of SECTIONS) {
+  section.addEventListener("toggle", () => {
+    setOpen(id, section.open);
+    wake();
+  });
 }
 
+openSections();
 keepRefreshing();

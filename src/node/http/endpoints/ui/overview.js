@@ -19,13 +19,14 @@ const SERVICE_COUNTS = [
   ["down", "down", "failing"],
   ["unknown", "unknown", null],
   ["draining", "draining", null],
+  ["left", "left", null],
   ["unchecked", "without a check", null],
 ];
 
 // Returns the class, the headline and the sentence of the verdict.
-function verdictOf({ status, hosts, isComplete, lostAt }) {
-  if (lostAt !== null) {
-    return ["failed", "This agent is not responding", `The data below is from ${clock(lostAt)}. This page keeps trying.`];
+function verdictOf({ status, hosts, isComplete, answeredAt, outage }) {
+  if (outage !== null) {
+    return ["failed", outage.message, `The data below is from ${clock(answeredAt)}. ${outage.advice} This page keeps trying.`];
   }
 
   let summary = status.summary;
@@ -133,16 +134,22 @@ function zoneCells(hosts, { hosts: all, domain }) {
 }
 
 function showServices({ hosts }) {
-  const offered = hosts.filter(host => host.health !== "left").flatMap(host => host.services);
-  const services = [...groupBy(offered, service => service.name)].sort(([one], [other]) => compareText(one, other));
+  // A service outlives its agent for as long as `servers` lists it.
+  const instancesOf = host => host.services.map(service => (host.health === "left" && !isOffered(service) ? { ...service, state: "left" } : service));
+  const services = [...groupBy(hosts.flatMap(instancesOf), service => service.name)].sort(([one], [other]) => compareText(one, other));
 
   byId("services-section").hidden = services.length === 0;
   update(byId("services"), services.map(([name, instances]) => serviceLine(name, instances)));
 }
 
-function serviceLine(name, instances) {
+const isOffered = ({ state }) => state === "passing" || state === "unchecked";
+
+function serviceLine(name, all) {
+  // The hosts that have left are not missed while others remain.
+  const remaining = all.filter(({ state }) => state !== "left");
+  const instances = remaining.length > 0 ? remaining : all;
   const count = state => instances.filter(service => service.state === state).length;
-  const good = count("passing") + count("unchecked");
+  const good = instances.filter(isOffered).length;
   const hasNoCheck = count("unchecked") > 0 && count("passing") + count("failing") === 0;
 
   const headline = hasNoCheck ? `${good} of ${instances.length} up, no check` : `${count("passing")} of ${instances.length} passing`;
@@ -169,8 +176,7 @@ function showFaults({ hosts, domain }) {
   const hasFullNames = faulty.length <= MAX_FULL_NAMES;
   const item = host => {
     const name = hasFullNames ? fullName(host.name, domain) : withoutDomain(host.name, domain);
-    const button = element("button", { type: "button", class: "plain", "data-host": keyOfHost(host), title: host.name }, name);
-    return element("li", { "data-key": keyOfHost(host) }, button, hasVote(host) && element("strong", {}, ` (${host.role})`));
+    return element("li", { "data-key": keyOfHost(host) }, hostButton(host, name), hasVote(host) && element("strong", {}, ` (${host.role})`));
   };
   const group = ([fault, members]) => {
     const { health } = members[0];
@@ -205,27 +211,11 @@ function problemLines({ degrades, message, fix, next_action: next }, domain) {
   return lines;
 }
 
-// Returns events for the changes of servers and services, for which the agent records no notice.
-function changesBetween(before, after) {
-  const known = new Map(before.map(host => [keyOfHost(host), host]));
-  const at = new Date().toISOString();
-
-  const changed = after.filter(host => {
-    const old = known.get(keyOfHost(host));
-    if (old?.status !== "alive" || host.status !== "alive") return false;
-
-    // Warnings come and go in every start and election.
-    const matters = [old, host].some(({ health }) => health === "failing" || health === "draining");
-    return matters && old.health !== host.health;
-  });
-  return [...groupBy(changed, describe)].map(([change, hosts]) => {
-    const names = hosts.length > 3 ? plural(hosts.length, "host") : hosts.map(host => host.name).join(", ");
-    return { number: `${at} ${change}`, at, level: isFaulty(hosts[0]) ? "warn" : "info", text: `${names}: ${change || "OK again"}` };
-  });
-}
-
 function showEvents({ notices, changes, domain }) {
-  const all = [...notices.filter(notice => notice.level !== "debug"), ...changes].reverse();
+  // Only one host has a notice of a seat's move, but each has it among its changes.
+  const shown = notices.filter(notice => notice.level !== "debug" && notice.cause !== "seat_moved");
+  const others = changes.map(({ at, faulty, text }) => ({ number: `${at} ${text}`, at, level: faulty ? "warn" : "info", text }));
+  const all = [...shown, ...others].reverse();
   const latest = all.sort((one, other) => Date.parse(other.at) - Date.parse(one.at)).slice(0, MAX_EVENTS);
 
   const labels = { error: ["failed", "Error: "], warn: ["warning", "Warning: "] };

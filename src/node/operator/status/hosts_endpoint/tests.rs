@@ -1,19 +1,28 @@
 //! Tests how gossip, the view and the voters combine into the description of a host.
 
-use std::sync::Arc;
+use std::{
+    num::NonZeroU16,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use chronik_core::{
     bootstrap::{Attestation, Cluster, Voter},
     membership::{Member, MemberStatus, Metadata, Reach},
+    mode::VoterSource,
     node::{Epoch, Role},
     quorum::Quorum,
+    succession::{Holder, Peer, PeerStatus},
     view::{Completeness, UsableMember, UsableServer, View},
 };
 
-use super::*;
+use chronik_rules::status::Health;
+
+use super::{history::MAX_CHANGES, *};
 use crate::{
-    api::hosts::{HostHealth, HostRole, ServiceState},
+    api::hosts::{HostChange, HostHealth, HostRole, Seat, ServiceState},
     http::fixture,
+    snapshot::AgentStartupInfo,
 };
 
 #[test]
@@ -33,8 +42,7 @@ fn hosts_are_sorted_in_natural_order_and_only_voters_are_called_so() {
 
 #[test]
 fn member_without_a_vote_is_described_by_gossip() {
-    let failing = || tagged(member(2), "chronik.checks", "web=failing");
-    let with_kind = tagged(failing(), "chronik.check_failures", "web=503");
+    let with_kind = tagged(failing(member(2)), "chronik.check_failures", "web=503");
     let drained = tagged(
         member(2),
         "chronik.checks",
@@ -72,10 +80,14 @@ fn member_without_a_vote_is_described_by_gossip() {
             HostHealth::Failing,
             "alive, web failing (status 503)",
         ),
-        (failing(), HostHealth::Failing, "alive, web failing"),
+        (
+            failing(member(2)),
+            HostHealth::Failing,
+            "alive, web failing",
+        ),
         (drained, HostHealth::Draining, "alive, draining"),
         (
-            with_status(failing(), MemberStatus::Failed),
+            with_status(failing(member(2)), MemberStatus::Failed),
             HostHealth::Failed,
             "failed",
         ),
@@ -139,13 +151,199 @@ fn service_works_exactly_if_the_view_offers_it() {
 }
 
 #[test]
-fn time_of_a_drain_is_unknown() {
-    let drained = tagged(member(2), "chronik.checks", "chronik.host=draining");
+fn since_is_the_last_change_of_health_and_unknown_if_this_agent_has_missed_it() {
+    let mut watcher = Watcher::new();
+    let started = |number, epoch| Member {
+        epoch: Epoch(epoch),
+        ..member(number)
+    };
+    let [own, old, new] = [started(1, 5), started(2, 4), started(3, 6)];
+    let gone = with_status(started(4, 4), MemberStatus::Failed);
+    let fleet = |old: &Member| {
+        let members = [&own, old, &new, &gone].map(Member::clone);
+        snapshot(members.into(), &[], &[1])
+    };
 
-    let hosts = describe(vec![member(1), drained], &[], &[1]);
+    let first = watcher.see(fleet(&old), 1).hosts;
+    assert_eq!(first[1].since, None);
+    assert_eq!(first[1].observed_since, Some(watcher.time_of(old.since)));
+    for (position, member) in [(0, &own), (2, &new), (3, &gone)] {
+        assert_eq!(first[position].since, Some(watcher.time_of(member.since)));
+    }
 
-    assert!(hosts[0].since.is_some());
-    assert_eq!(hosts[1].since, None);
+    for (member, second, since) in [
+        (failing(old.clone()), 10, 10),
+        (failing(old.clone()), 15, 10),
+        (old.clone(), 17, 17),
+        (old.clone(), 60, 17),
+    ] {
+        let hosts = watcher.see(fleet(&member), second).hosts;
+
+        assert_eq!(hosts[1].since, Some(watcher.time_of(watcher.at(since))));
+        assert_eq!(hosts[2].since, first[2].since);
+    }
+}
+
+#[test]
+fn changes_of_services_are_kept_and_those_of_agents_are_left_to_the_notices() {
+    let mut watcher = Watcher::new();
+    let drained = |member| tagged(member, "chronik.checks", "chronik.host=draining");
+    let unnamed = Member {
+        metadata: Metadata::placeholder(fixture::id(3)).into(),
+        ..member(3)
+    };
+
+    let steps = [
+        [member(2), unnamed],
+        [member(2), failing(member(3))],
+        [member(2), member(3)],
+        [failing(member(2)), failing(member(3))],
+        [
+            drained(member(2)),
+            with_status(member(3), MemberStatus::Failed),
+        ],
+        [drained(member(2)), failing(member(3))],
+    ];
+    let mut changes = Vec::new();
+    for (second, [two, three]) in (0..).zip(steps) {
+        let snapshot = snapshot(vec![member(1), two, three], &[], &[1]);
+        changes = watcher.see(snapshot, second).changes;
+    }
+
+    let expected = [
+        (2, false, "host-3: OK"),
+        (3, true, "host-2, host-3: web failing"),
+        (4, false, "host-2: draining"),
+    ];
+    let expected = expected.map(|(second, faulty, text)| HostChange {
+        at: watcher.time_of(watcher.at(second)),
+        faulty,
+        text: text.to_owned(),
+    });
+    assert_eq!(changes, expected);
+}
+
+#[test]
+fn what_an_agent_learns_while_it_joins_is_no_change() {
+    let mut watcher = Watcher::new();
+    let joining = Snapshot {
+        view: Arc::default(),
+        ..snapshot(vec![member(1), member(2)], &[], &[])
+    };
+
+    watcher.see(joining, 0);
+    let hosts = watcher.see(snapshot(vec![member(1), failing(member(2))], &[], &[1]), 1);
+
+    assert_eq!(hosts.changes, []);
+}
+
+#[test]
+fn only_the_latest_changes_are_kept() {
+    let mut watcher = Watcher::new();
+
+    let mut changes = Vec::new();
+    for second in 0..100_u64 {
+        let flapping = if second.is_multiple_of(2) {
+            member(1)
+        } else {
+            failing(member(1))
+        };
+        changes = watcher
+            .see(snapshot(vec![flapping], &[], &[1]), second)
+            .changes;
+    }
+
+    assert_eq!(changes.len(), MAX_CHANGES);
+    assert_eq!(changes.last().unwrap().at, watcher.time_of(watcher.at(99)));
+}
+
+#[test]
+fn vacant_seat_is_never_healthy() {
+    let full = seated([Some(1), Some(2), Some(3)]);
+    assert_eq!(assess(&full).health, Health::Healthy);
+    assert_eq!(seat_healths(&full), [HostHealth::Ok; 3]);
+
+    let vacant = seated([Some(1), None, Some(3)]);
+    assert_eq!(assess(&vacant).health, Health::Degraded);
+    assert_eq!(
+        seat_healths(&vacant),
+        [HostHealth::Ok, HostHealth::Failed, HostHealth::Ok]
+    );
+
+    // The seats have no numbers while the address of one is unknown.
+    let mut unnumbered = vacant;
+    unnumbered.roster.list.peers.clear();
+    assert_eq!(
+        seat_healths(&unnumbered),
+        [HostHealth::Ok, HostHealth::Ok, HostHealth::Failed]
+    );
+}
+
+#[test]
+fn seat_without_a_complete_copy_says_why() {
+    let mut snapshot = seated([Some(3), Some(1), Some(2)]);
+    snapshot.roster.list.copies.holders[0].is_full = false;
+
+    let seats = Watcher::new().see(snapshot, 0).seats;
+
+    let empty = Seat {
+        number: Some(1),
+        id: Some(fixture::id(3)),
+        name: Some("host-3".to_owned()),
+        health: HostHealth::Warning,
+        gap: Some("the server on host-3 has not reported data".to_owned()),
+    };
+    assert_eq!(seats[0], empty);
+    assert_eq!((seats[1].health, &seats[1].gap), (HostHealth::Ok, &None));
+}
+
+#[test]
+fn move_of_a_seat_is_a_change() {
+    let mut watcher = Watcher::new();
+
+    watcher.see(seated([Some(1), Some(2), Some(3)]), 0);
+    watcher.see(seated([Some(1), None, Some(3)]), 1);
+    let changes = watcher.see(seated([Some(1), Some(4), Some(3)]), 2).changes;
+
+    let changes = changes.iter().map(|change| (change.faulty, &*change.text));
+    assert_eq!(
+        Vec::from_iter(changes),
+        [(true, "seat 2 is vacant"), (false, "host-4 took seat 2")]
+    );
+}
+
+#[test]
+fn host_waits_if_it_is_alive_and_wants_a_seat() {
+    let expecting = |number| {
+        let mut member = member(number);
+        Arc::make_mut(&mut member.metadata).expect = NonZeroU16::new(3);
+        member
+    };
+    let mut plain = member(5);
+    Arc::make_mut(&mut plain.metadata).expect = None;
+
+    let mut snapshot = seated([Some(1), Some(2), Some(3)]);
+    let members = &mut Arc::make_mut(&mut snapshot.membership).members;
+    let failed = with_status(expecting(6), MemberStatus::Failed);
+    for member in [expecting(3), expecting(4), plain, failed] {
+        members.insert(member.id, member);
+    }
+
+    let hosts = Watcher::new().see(snapshot, 0).hosts;
+
+    assert_eq!(
+        Vec::from_iter(hosts[2..].iter().map(Host::summary)),
+        ["alive", "alive, waiting", "alive", "failed"]
+    );
+}
+
+#[test]
+fn host_waits_for_a_servers_cluster_only_if_it_has_no_data() {
+    for (attestation, is_waiting) in [(Attestation::Empty, true), (Attestation::HoldsData, false)] {
+        let members = vec![member(1), with_stopped_server(attestation)];
+
+        assert_eq!(describe(members, &[1], &[1])[1].waiting, is_waiting);
+    }
 }
 
 #[test]
@@ -199,8 +397,99 @@ fn instance_is_shown_although_its_tag_is_internal() {
     assert!(hosts[0].tags.is_empty());
 }
 
-/// Returns the hosts as host-1 shows them. `voters` and `offered` have the numbers of the voters and of the view's members.
+/// The agent of host-1, which follows a series of snapshots.
+struct Watcher {
+    about: Arc<AgentStartupInfo>,
+    history: HostHistory,
+}
+
+impl Watcher {
+    fn new() -> Self {
+        Self {
+            about: fixture::snapshot(1).about,
+            history: HostHistory::default(),
+        }
+    }
+
+    /// Records `snapshot` as taken in this `second` of the agent's run, and returns the response for it.
+    fn see(&mut self, mut snapshot: Snapshot, second: u64) -> Hosts {
+        snapshot.about = self.about.clone();
+        snapshot.taken = self.at(second);
+
+        let status = assess(&snapshot);
+        if let Some(next) = self.history.next(&status, &snapshot, &snapshot.view) {
+            self.history = next;
+        }
+        to_api_hosts(&status, &self.history, &snapshot)
+    }
+
+    fn at(&self, second: u64) -> Instant {
+        self.about.started.instant + Duration::from_secs(second)
+    }
+
+    fn time_of(&self, instant: Instant) -> Time {
+        Time::at(&self.about, instant)
+    }
+}
+
+/// Returns the hosts as host-1 shows them.
 fn describe(members: Vec<Member>, voters: &[u8], offered: &[u8]) -> Vec<Host> {
+    Watcher::new()
+        .see(snapshot(members, voters, offered), 2)
+        .hosts
+}
+
+fn seat_healths(snapshot: &Snapshot) -> Vec<HostHealth> {
+    let hosts = to_api_hosts(&assess(snapshot), &HostHistory::default(), snapshot);
+    hosts.seats.iter().map(|seat| seat.health).collect()
+}
+
+fn assess(snapshot: &Snapshot) -> Status {
+    let handle = fixture::api().0.handle;
+    handle.operator.status.set_roster(&snapshot.roster);
+    handle.assess(snapshot)
+}
+
+/// Returns the snapshot of a cluster in which the hosts with these numbers hold the seats, each with a complete copy.
+fn seated(holders: [Option<u8>; 3]) -> Snapshot {
+    let voters = Vec::from_iter(holders.into_iter().flatten());
+    let members = voters.iter().map(|number| member(*number)).collect();
+    let mut snapshot = snapshot(members, &voters, &voters);
+    snapshot.roster.source = VoterSource::Agents;
+    snapshot.discovery = Arc::default();
+
+    let list = &mut snapshot.roster.list;
+    list.target_size = holders.len();
+    list.copies.wanted = holders.len();
+    list.copies.has_data = true;
+    for (seat, holder) in (1..).zip(holders) {
+        let number = holder.unwrap_or_default();
+        let name = format!("host-{number}");
+
+        list.peers.push(Peer {
+            seat,
+            ordinal: number.into(),
+            name: name.clone(),
+            ip: [10, 0, 0, number].into(),
+            status: holder.map_or(PeerStatus::Gone, |_number| PeerStatus::Alive),
+            has_data: holder.is_some(),
+        });
+        list.copies.holders.extend(holder.map(|number| Holder {
+            id: fixture::id(number),
+            name,
+            ordinal: number.into(),
+            is_live: true,
+            is_full: true,
+            is_refused: false,
+            has_failing_check: false,
+            going: None,
+        }));
+    }
+    snapshot
+}
+
+/// `voters` and `offered` have the numbers of the voters and of the view's members.
+fn snapshot(members: Vec<Member>, voters: &[u8], offered: &[u8]) -> Snapshot {
     let mut snapshot = fixture::snapshot(1);
     let by_id = members.into_iter().map(|member| (member.id, member));
     Arc::make_mut(&mut snapshot.membership).members = by_id.collect();
@@ -219,10 +508,7 @@ fn describe(members: Vec<Member>, voters: &[u8], offered: &[u8]) -> Vec<Host> {
         }
     });
     let view = Arc::new(View::new(Completeness::Complete, usable.collect()));
-    let snapshot = Snapshot { view, ..snapshot };
-
-    let status = fixture::api().0.handle.assess(&snapshot);
-    to_api_hosts(&status, &snapshot).hosts
+    Snapshot { view, ..snapshot }
 }
 
 fn cluster(voters: &[u8]) -> Cluster {
@@ -260,6 +546,10 @@ fn member(number: u8) -> Member {
 
 fn with_status(member: Member, status: MemberStatus) -> Member {
     Member { status, ..member }
+}
+
+fn failing(member: Member) -> Member {
+    tagged(member, "chronik.checks", "web=failing")
 }
 
 fn tagged(mut member: Member, key: &str, value: &str) -> Member {
