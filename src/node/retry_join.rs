@@ -333,7 +333,7 @@ impl ProviderPoller {
 
         let last_poll_succeeded = self.report.answered.is_some() && self.report.error.is_none();
         if !last_poll_succeeded || self.report.addrs != addrs {
-            tracing::info!(provider, spec, ?addrs, "seeds");
+            tracing::info!(provider, spec, ?addrs, count = addrs.len(), "seeds");
             if addrs.is_empty() {
                 tracing::warn!(
                     provider,

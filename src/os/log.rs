@@ -3,6 +3,7 @@
 //! cannot be written are dropped and counted, and the count is logged once writing works again.
 
 mod crate_targets;
+mod line_limit;
 pub mod subscriber;
 
 use std::{
@@ -183,16 +184,16 @@ impl Write for Line {
     }
 }
 
-/// Queues the event as exactly one line, even if it quotes untrusted text that contains newlines.
+/// Queues the event as exactly one line of limited length, even if it quotes untrusted text that contains newlines.
 impl Drop for Line {
     fn drop(&mut self) {
         let text = String::from_utf8_lossy(&self.bytes);
-        let text = text.strip_suffix('\n').unwrap_or(&text);
+        let text = line_limit::shortened(text.strip_suffix('\n').unwrap_or(&text));
         // `shown` escapes every control character, which would break the colour codes of a terminal.
         let line = if self.log.0.has_colours {
             text.replace(['\n', '\r'], " ").into()
         } else {
-            shown(text)
+            shown(&text)
         };
         let line = format!("{}{}\n", self.priority, line.trim_start());
         self.log.enqueue(line.into_bytes());
