@@ -17,6 +17,8 @@ use super::{
 
 /// Size limit of the config file: four times the size of the longest accepted seed list.
 const MAX_FILE_BYTES: usize = 256 << 10;
+/// The TOML parser's limit on nested arrays and tables, and on the parts of a dotted key.
+const MAX_DEPTH: usize = 80;
 /// Length limit of a config file key that is quoted in an error or warning.
 const MAX_DISPLAYED_KEY_LEN: usize = 80;
 /// Maximum number of warnings kept.
@@ -105,9 +107,26 @@ fn syntax_error(source: &str, error: &toml::de::Error) -> String {
         .chars()
         .chain(line_head.chars())
         .find(|char| !char.is_ascii());
-    let hint = syntax_hint(source, line, non_ascii);
+    // Only the error about a key with too many parts can lack a position.
+    let is_too_deep = error.span().is_none() || depth_at_end(before) >= MAX_DEPTH;
+    let hint = if is_too_deep {
+        format!(
+            "; the limit is {MAX_DEPTH} levels of nesting, so remove brackets or the dots of a key"
+        )
+    } else {
+        syntax_hint(source, line, non_ascii)
+    };
     let message = abridged(error.message().trim_end(), 4 * MAX_DISPLAYED_KEY_LEN);
     format!("TOML parse error at line {number}, column {column}{key}: {message}{hint}")
+}
+
+/// Estimates the nesting at the end of `text`: its open brackets, or the dots of the key with which it ends. The parser's
+/// error does not tell its kind.
+fn depth_at_end(text: &str) -> usize {
+    let opened = text.matches(['[', '{']).count();
+    let closed = text.matches([']', '}']).count();
+    let key = text.rsplit(['\n', ' ', ',', '=']).next().unwrap_or(text);
+    opened.saturating_sub(closed).max(key.matches('.').count())
 }
 
 /// Returns the key with which `line` begins, as it is written, if it is the name of a setting.
@@ -533,5 +552,26 @@ mod tests {
             broken.starts_with("--config agent.toml: TOML parse error at line 1, column 11"),
             "{broken}"
         );
+    }
+
+    #[test]
+    fn deep_nesting_is_refused_with_the_limit() {
+        let forms: [fn(usize) -> String; 4] = [
+            |depth| format!("tag = {}{}", "[".repeat(depth), "]".repeat(depth)),
+            |depth| format!("tag = {}1{}", "{a=".repeat(depth), "}".repeat(depth)),
+            |depth| format!("tag{} = 1", ".a".repeat(depth - 1)),
+            |depth| format!("[tag{}]", ".a".repeat(depth - 1)),
+        ];
+        for (number, form) in forms.iter().enumerate() {
+            assert!(DeTable::parse(&form(MAX_DEPTH)).is_ok(), "form {number}");
+
+            for depth in [MAX_DEPTH + 1, MAX_DEPTH + 2, 10_000] {
+                let error = parsed(&form(depth)).unwrap_err();
+                assert!(
+                    error.contains("the limit is 80 levels"),
+                    "form {number} at {depth}: {error}"
+                );
+            }
+        }
     }
 }

@@ -51,6 +51,17 @@ impl FlagArity {
             Self::Many(_, FlagValueSeparator::Comma) | Self::Pairs(_, FlagValueSeparator::Comma)
         )
     }
+
+    /// Returns the character between the values in the environment variable, or `None` unless this is a list.
+    pub(super) fn variable_separator(self) -> Option<char> {
+        match self {
+            Self::Switch | Self::One(_) => None,
+            Self::Many(_, separator) | Self::Pairs(_, separator) => match separator {
+                FlagValueSeparator::Comma => Some(','),
+                FlagValueSeparator::InVariable(separator) => Some(separator),
+            },
+        }
+    }
 }
 
 /// The separator between multiple values in one string.
@@ -87,12 +98,19 @@ impl Flag {
 
     /// Returns true if `values` are valid for this flag.
     pub(super) fn accepts(&self, values: &[String]) -> bool {
+        self.parse(values).is_some()
+    }
+
+    /// Returns the default settings with `values` for this flag, or `None` if they are invalid.
+    pub(super) fn parse(&self, values: &[String]) -> Option<ConfigBuilder> {
         let given = RawFlagValues {
             flag: self.name,
             values: values.to_vec(),
             origin: Origin::Flag,
         };
-        (self.set)(&mut ConfigBuilder::default(), &given).is_ok()
+        let mut builder = ConfigBuilder::default();
+        (self.set)(&mut builder, &given).ok()?;
+        Some(builder)
     }
 
     /// Returns the value's placeholder in the help text.

@@ -9,7 +9,7 @@ use chronik_servers::ServerFlag;
 
 use super::{
     address::DEFAULT_GOSSIP_PORT,
-    flag_definition::{Flag, RawFlagValues},
+    flag_definition::{Flag, Origin, RawFlagValues},
     flags::FLAGS,
     parsed_settings::ConfigBuilder,
     raw_values::Options,
@@ -25,6 +25,9 @@ const SERVICE_PORTS: &[(&str, &str)] = &[
     ("2380", "etcd's peers"),
 ];
 
+/// Number of places at which a value is tried as two. Each costs two parses, and a real mistake shows early.
+const MAX_SPLITS: usize = 32;
+
 /// Returns a warning for each likely mistake. `flags` are the parsed values of `given`.
 pub(super) fn find(given: &Options, flags: &ConfigBuilder) -> Vec<String> {
     let mut warnings = Vec::new();
@@ -35,18 +38,6 @@ pub(super) fn find(given: &Options, flags: &ConfigBuilder) -> Vec<String> {
         };
         for problem in flag_problems(flag, raw, flags) {
             warnings.push(format!("--{}{} {problem}", flag.name, raw.origin()));
-        }
-    }
-
-    for (key, value) in &flags.tags {
-        let looks_like_list = value
-            .split_once(',')
-            .is_some_and(|(_, rest)| rest.contains('='));
-        if looks_like_list {
-            warnings.push(format!(
-                "--tag {key}={value} is one tag, with commas in its value: \
-                 repeat --tag for each tag"
-            ));
         }
     }
 
@@ -65,7 +56,7 @@ pub(super) fn find(given: &Options, flags: &ConfigBuilder) -> Vec<String> {
 
 /// Returns the likely mistakes in one flag that was given as `raw`, each phrased to follow the flag's name.
 fn flag_problems(flag: &Flag, raw: &RawFlagValues, flags: &ConfigBuilder) -> Vec<String> {
-    let mut problems = Vec::new();
+    let mut problems = Vec::from_iter(merged_values(flag, raw));
     let value = flag.show(flags).join(",");
 
     let needs_backup = matches!(
@@ -116,6 +107,50 @@ fn flag_problems(flag: &Flag, raw: &RawFlagValues, flags: &ConfigBuilder) -> Vec
         problems.push(problem.to_owned());
     }
     problems
+}
+
+/// Describes the first value of a list that looks like several with a wrong separator. It stays one value, because a
+/// tag, a command or a path may contain any separator.
+fn merged_values(flag: &Flag, raw: &RawFlagValues) -> Option<String> {
+    let separator = flag.arity.variable_separator()?;
+    // A spec may list several addresses, and its parser refuses a second provider.
+    if flag.name == "retry-join" {
+        return None;
+    }
+
+    let merged = raw.values.iter().find(|value| reads_as_two(flag, value))?;
+    // This form has its secrets masked.
+    let shown = flag
+        .show(&flag.parse(std::slice::from_ref(merged))?)
+        .concat();
+    let fix = match raw.origin {
+        Origin::Flag => format!("repeat --{} for each", flag.name),
+        Origin::Environment => format!("separate them with `{separator}`"),
+        Origin::File(_) => "write them as a list".to_owned(),
+    };
+    Some(format!(
+        "has the single value `{shown}`, which looks like several: {fix}"
+    ))
+}
+
+/// Returns true if a common separator outside of quotes divides `value` into two that are valid for `flag`.
+fn reads_as_two(flag: &Flag, value: &str) -> bool {
+    const QUOTES: [char; 2] = ['"', '\''];
+    let is_separator = |char: char| char.is_whitespace() || matches!(char, ',' | ';');
+    let is_valid = |part: &str| !part.is_empty() && flag.accepts(&[part.to_owned()]);
+
+    value
+        .match_indices(is_separator)
+        .take(MAX_SPLITS)
+        .any(|(at, separator)| {
+            let head = &value[..at];
+            let tail = &value[at + separator.len()..];
+            let has_open_quote = QUOTES
+                .iter()
+                .any(|quote| head.matches(*quote).count() % 2 == 1);
+            let is_quoted = has_open_quote || tail.trim_start().starts_with(QUOTES);
+            !is_quoted && is_valid(head) && is_valid(tail)
+        })
 }
 
 /// Returns a warning for each endpoint whose host would lead a client to itself.

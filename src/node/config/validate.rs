@@ -8,8 +8,13 @@ use super::{
     address::HttpAddr, enums::Profile, error::ConfigError, parsed_settings::ConfigBuilder,
 };
 
+/// Limit on a repeated flag that has none of its own, the same as on the addresses of `--join`. A value may cost a task,
+/// a socket or a comparison for each request.
+const MAX_VALUES: usize = 256;
+
 /// Runs all consistency checks on the settings.
 pub(super) fn check(flags: &ConfigBuilder) -> Result<(), ConfigError> {
+    check_counts(flags)?;
     check_founders(flags)?;
     check_role(flags)?;
     check_single_server(flags)?;
@@ -96,19 +101,41 @@ fn check_single_server(flags: &ConfigBuilder) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// Checks the numbers of endpoints and tags, and that no endpoint is given twice.
-fn check_endpoints(flags: &ConfigBuilder) -> Result<(), ConfigError> {
+/// Checks the number of values of each repeated flag. Those of `--join` and `--founders` are checked by their types.
+fn check_counts(flags: &ConfigBuilder) -> Result<(), ConfigError> {
     for (flag, given, max) in [
-        ("--endpoint", flags.endpoints.len(), MAX_ENDPOINTS),
-        ("--tag", flags.tags.len(), MAX_TAGS),
+        ("endpoint", flags.endpoints.len(), MAX_ENDPOINTS),
+        (
+            "endpoint-check",
+            flags.member.endpoint_checks.len(),
+            MAX_ENDPOINTS,
+        ),
+        ("tag", flags.tags.len(), MAX_TAGS),
+        ("retry-join", flags.retry_join.len(), MAX_VALUES),
+        ("on", flags.reactions.len(), MAX_VALUES),
+        ("http", flags.http.len(), MAX_VALUES),
+        ("http-allow-host", flags.http_allow_hosts.len(), MAX_VALUES),
+        ("tls-name", flags.tls.names.len(), MAX_VALUES),
+        ("trust-network", flags.trusted_networks.len(), MAX_VALUES),
     ] {
-        if given > max {
-            return conflict_error(format!(
-                "{flag} is given {given} times, but the maximum is {max}: give fewer"
-            ));
+        if given <= max {
+            continue;
         }
-    }
 
+        let fix = if flag == "retry-join" {
+            "give fewer, or list the addresses in a file for `provider=file path=FILE`"
+        } else {
+            "give fewer"
+        };
+        return conflict_error(format!(
+            "--{flag} is given {given} times, but the maximum is {max}: {fix}"
+        ));
+    }
+    Ok(())
+}
+
+/// Checks that no endpoint is given twice.
+fn check_endpoints(flags: &ConfigBuilder) -> Result<(), ConfigError> {
     for (index, endpoint) in flags.endpoints.iter().enumerate() {
         let earlier = &flags.endpoints[..index];
         if earlier.iter().any(|other| other.name == endpoint.name) {
