@@ -10,6 +10,7 @@ use std::{
     net::Ipv4Addr,
     net::Ipv6Addr,
     net::SocketAddr,
+    path::Path,
     time::Duration,
 };
 
@@ -53,6 +54,9 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// the client checks that the agent still responds.
 const LIVENESS_INTERVAL: Duration = Duration::from_secs(120);
 
+/// The delay before another attempt to connect to a Unix socket whose queue is full.
+const FULL_QUEUE_DELAY: Duration = Duration::from_millis(100);
+
 /// An error from a request to the agent's API.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ClientError {
@@ -74,7 +78,8 @@ pub(crate) enum ClientError {
     },
     /// The request timed out.
     #[error(
-        "the agent at {at} did not answer within {} s: is it overloaded or paused?",
+        "the agent at {at} did not answer within {} s: it may be overloaded or paused; \
+         if this persists, restart it",
         within.as_secs()
     )]
     Silent {
@@ -414,7 +419,7 @@ impl Client {
                 self.handshake(stream).await
             }
             HttpAddr::Unix(socket) => {
-                let stream = UnixStream::connect(socket)
+                let stream = connect_unix(socket)
                     .await
                     .map_err(|error| self.unreachable(&error))?;
                 self.handshake(stream).await
@@ -527,6 +532,19 @@ impl Client {
     }
 }
 
+/// Connects to a Unix socket. While its queue is full, as that of a frozen agent soon is, this waits as TCP does. An
+/// error would suggest that no agent is running.
+async fn connect_unix(socket: &Path) -> io::Result<UnixStream> {
+    loop {
+        match UnixStream::connect(socket).await {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                tokio::time::sleep(FULL_QUEUE_DELAY).await;
+            }
+            result => return result,
+        }
+    }
+}
+
 /// Returns the error of an upload's source, if that is what ended the request.
 fn body_error(error: &hyper::Error) -> Option<&axum::Error> {
     std::error::Error::source(error)?.downcast_ref()
@@ -592,4 +610,28 @@ fn operator_name() -> Option<PersonName> {
         .into_iter()
         .filter_map(std::env::var_os);
     names.filter_map(|name| name.to_str()?.parse().ok()).next()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::net::UnixListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn frozen_agent_with_a_full_queue_is_not_taken_for_a_stopped_one() {
+        let temp = tempfile::tempdir().unwrap();
+        let socket = temp.path().join("api");
+        let listener = UnixListener::bind(&socket).unwrap();
+        rustix::net::listen(&listener, 0).unwrap();
+        let _queued = UnixStream::connect(&socket).await.unwrap();
+        let client = Client::new(HttpAddr::Unix(socket), None);
+
+        let frozen = tokio::time::timeout(2 * FULL_QUEUE_DELAY, client.connect()).await;
+        assert!(frozen.is_err(), "the client must keep waiting");
+
+        drop(listener);
+        let stopped = client.connect().await;
+        assert!(matches!(stopped, Err(ClientError::Unreachable { .. })));
+    }
 }

@@ -133,8 +133,8 @@ fn describe_isolation(report: &ReachabilityResponse) -> Option<String> {
     }
 
     Some(format!(
-        "{} reaches no other agent, because none responds at {}: start the agents there, or open \
-         the port for UDP and TCP in both directions.",
+        "{} reaches no other agent, because none responds at {}: start the agents there; if they run, \
+         open the port for UDP and TCP in both directions, or restart them.",
         me.name,
         shown(&list(&silent))
     ))
