@@ -5,6 +5,7 @@ mod backup;
 mod exec;
 mod pid_one;
 pub(crate) mod remedies;
+mod silent_mistakes;
 mod status;
 mod tables;
 

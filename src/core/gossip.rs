@@ -465,6 +465,11 @@ impl Gossip {
         self.parts.joining.alias_seeds()
     }
 
+    /// Returns the seeds whose latest response named another cluster, each with that name. The name is untrusted text.
+    pub fn other_clusters(&self) -> &BTreeMap<SocketAddr, String> {
+        self.parts.joining.other_clusters()
+    }
+
     /// Returns where probes and this node's own connections have come from.
     pub fn callers(&self) -> &Callers {
         &self.callers

@@ -170,8 +170,15 @@ impl Snapshot {
         self.membership.members.get(&self.about.id)
     }
 
-    /// Returns the seeds other than this agent, for as long as it has been in contact with no other agent.
+    /// Returns those of [`Self::unjoined_seeds`] that have not answered with the name of another cluster.
     pub(crate) fn silent_seeds(&self) -> Vec<SocketAddr> {
+        let mut seeds = self.unjoined_seeds();
+        seeds.retain(|seed| !self.discovery.other_clusters.contains_key(seed));
+        seeds
+    }
+
+    /// Returns the seeds other than this agent, for as long as it has been in contact with no other agent.
+    pub(crate) fn unjoined_seeds(&self) -> Vec<SocketAddr> {
         if self.joined {
             return Vec::new();
         }
@@ -307,6 +314,8 @@ pub struct Discovery {
     pub index: u64,
     /// One report per `--retry-join`, in the order given.
     pub providers: Vec<ProviderReport>,
+    /// The seeds whose agents have another `--cluster`, each with that name.
+    pub other_clusters: BTreeMap<SocketAddr, ClusterName>,
 }
 
 /// The status of one seed provider: its latest result, latest error and next poll.

@@ -83,8 +83,8 @@ pub(super) struct JoinState {
     aliases: BTreeSet<SocketAddr>,
     /// Addresses at which another agent has responded, whatever address it advertises.
     answered: BTreeSet<SocketAddr>,
-    /// Seeds whose latest response named another cluster.
-    other_cluster: BTreeSet<SocketAddr>,
+    /// Seeds whose latest response named another cluster, each with that name.
+    other_cluster: BTreeMap<SocketAddr, String>,
     /// The node that has last answered at each seed that is not its advertised address.
     alias_holders: BTreeMap<SocketAddr, NodeId>,
     /// True if `alias_holders` has gained an entry since the last call of `take_alias_news`.
@@ -144,7 +144,7 @@ impl JoinState {
             own,
             aliases: BTreeSet::new(),
             answered: BTreeSet::new(),
-            other_cluster: BTreeSet::new(),
+            other_cluster: BTreeMap::new(),
             alias_holders: BTreeMap::new(),
             has_alias_news: false,
             lineage: LineageCheck::default(),
@@ -163,7 +163,7 @@ impl JoinState {
         let has_new_seed = seeds.difference(&self.seeds).any(|addr| *addr != self.own);
 
         self.undialled.retain(|addr| seeds.contains(addr));
-        self.other_cluster.retain(|addr| seeds.contains(addr));
+        self.other_cluster.retain(|addr, _| seeds.contains(addr));
         self.alias_holders.retain(|addr, _| seeds.contains(addr));
         for removed in self.seeds.difference(&seeds) {
             self.protocol_checks.forget_seed(*removed);
@@ -443,19 +443,19 @@ impl JoinState {
     }
 
     /// Records whether the agent at `addr` belongs to another cluster, according to the latest connection to it. Only
-    /// the latest result counts, because the address may have been reassigned. `is_other` is also false after a failed
-    /// dial. Only seeds are recorded, because the bootstrap waits for them to answer.
+    /// the latest result counts, because the address may have been reassigned. `other` is that cluster's name, and `None`
+    /// also after a failed dial. Only seeds are recorded, because the bootstrap waits for them to answer.
     pub(super) fn record_cluster(
         &mut self,
         addr: SocketAddr,
-        is_other: bool,
+        other: Option<&str>,
         rng: &mut StdRng,
         out: &mut Vec<Action>,
     ) {
-        if !is_other {
+        let Some(name) = other else {
             self.other_cluster.remove(&addr);
             return;
-        }
+        };
 
         // Another cluster's agent must not block the bootstrap as incompatible.
         self.protocol_checks.clear(addr);
@@ -463,7 +463,7 @@ impl JoinState {
             return;
         }
 
-        let is_news = self.other_cluster.insert(addr);
+        let is_news = self.other_cluster.insert(addr, name.to_owned()).is_none();
         if is_news {
             // That cluster probably has more seeds in the list, and each delays the bootstrap until it has been
             // dialled. A few of the seeds that have not answered are therefore dialled now.
@@ -548,9 +548,13 @@ impl JoinState {
         &self.aliases & &self.seeds
     }
 
+    pub(super) fn other_clusters(&self) -> &BTreeMap<SocketAddr, String> {
+        &self.other_cluster
+    }
+
     /// True if an agent of this cluster or another has answered at `addr`.
     pub(super) fn has_answered(&self, addr: SocketAddr) -> bool {
-        self.answered.contains(&addr) || self.is_own(addr) || self.other_cluster.contains(&addr)
+        self.answered.contains(&addr) || self.is_own(addr) || self.other_cluster.contains_key(&addr)
     }
 
     /// Starts a join round over the known addresses, including a few of failed members, or adds the new ones to a long

@@ -115,7 +115,7 @@ impl MemberQuery {
 
         let answer = if let Some(members) = members {
             QueryAnswer::Members(members)
-        } else if ended.is_other_cluster {
+        } else if ended.other_cluster.is_some() {
             QueryAnswer::OtherCluster
         } else if has_connected {
             QueryAnswer::Unidentified

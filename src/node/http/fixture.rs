@@ -123,6 +123,7 @@ pub(crate) fn snapshot(index: u64) -> Snapshot {
         discovery: Arc::new(Discovery {
             index: 3,
             providers: vec![provider(now)],
+            ..Discovery::default()
         }),
         server: None,
         counters: counters(),

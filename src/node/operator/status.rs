@@ -4,6 +4,7 @@ pub(crate) mod endpoint;
 pub(super) mod finding_log;
 pub(super) mod host_checks;
 pub(crate) mod hosts_endpoint;
+mod loopback_endpoints;
 mod old_backups;
 mod providers;
 pub(crate) mod report;

@@ -18,7 +18,7 @@ use std::{
     fs::{self, DirBuilder, File, OpenOptions, TryLockError},
     io::{self, Read as _, Write as _},
     net::SocketAddr,
-    os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _},
+    os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _},
     path::{Path, PathBuf},
 };
 
@@ -38,7 +38,7 @@ pub use chronik_core::bootstrap::NodeRecord;
 #[derive(Debug)]
 pub struct StateDir {
     path: PathBuf,
-    _lock: File,
+    lock: File,
 }
 
 impl StateDir {
@@ -77,7 +77,7 @@ impl StateDir {
             .ok();
         Ok(Self {
             path: path.to_owned(),
-            _lock: lock,
+            lock,
         })
     }
 
@@ -111,7 +111,7 @@ impl StateDir {
         // it although the agent would migrate it at startup. Any other legacy file is checked.
         let dir = Self {
             path: path.to_owned(),
-            _lock: lock,
+            lock,
         };
         if dir.legacy_record().is_none() {
             dir.node()?;
@@ -136,7 +136,7 @@ impl StateDir {
     fn open_unlocked(path: &Path) -> Option<Self> {
         Some(Self {
             path: path.to_owned(),
-            _lock: File::open(path).ok()?,
+            lock: File::open(path).ok()?,
         })
     }
 
@@ -162,9 +162,28 @@ impl StateDir {
     /// Writes this node's persistent state atomically and durably.
     ///
     /// # Errors
-    /// Fails on an I/O error. Either the old or the new state file then exists, intact.
+    /// Fails on an I/O error. Either the old or the new state file then exists, intact. Also fails if the directory has
+    /// been emptied since it was locked: the next start would have this node's key, but not its votes in other files.
     pub fn keep_node(&self, record: &NodeRecord) -> Result<(), StateError> {
+        if Self::lacks_node(&self.path) && !self.is_lock_in_place() {
+            return Err(StateError::Deleted {
+                path: self.path.clone(),
+            });
+        }
         self.store(NODE, record)
+    }
+
+    /// Returns true if an agent that started in `path` now would be a new node.
+    pub(crate) fn lacks_node(path: &Path) -> bool {
+        matches!(NODE.path(path).try_exists(), Ok(false))
+    }
+
+    /// Returns true if the directory's lock file is the one that this value holds.
+    fn is_lock_in_place(&self) -> bool {
+        match (self.lock.metadata(), fs::metadata(self.path.join("lock"))) {
+            (Ok(held), Ok(found)) => (held.dev(), held.ino()) == (found.dev(), found.ino()),
+            (Err(_), _) | (_, Err(_)) => false,
+        }
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -309,6 +328,32 @@ mod tests {
 
         dir.keep_node(&record()).unwrap();
         assert_eq!(dir.node().unwrap(), Some(record()));
+    }
+
+    #[test]
+    fn identity_is_not_written_into_an_emptied_directory() {
+        let temp = tempfile::tempdir().unwrap();
+        let path = temp.path().join("state");
+        let aside = temp.path().join("aside");
+        let dir = StateDir::open(&path).unwrap();
+        dir.keep_node(&record()).unwrap();
+
+        fs::rename(&path, &aside).unwrap();
+        fs::create_dir(&path).unwrap();
+        let refused = dir.keep_node(&record());
+        assert!(
+            matches!(refused, Err(StateError::Deleted { .. })),
+            "{refused:?}"
+        );
+        assert!(StateDir::lacks_node(&path));
+
+        // The directory works again once it is back, and the loss of either file alone erases no vote.
+        fs::rename(&aside, &path).unwrap();
+        for name in ["node.json", "lock"] {
+            fs::remove_file(path.join(name)).unwrap();
+            dir.keep_node(&record()).unwrap();
+            assert!(!StateDir::lacks_node(&path), "{name}");
+        }
     }
 
     #[test]

@@ -79,7 +79,7 @@ impl Gossip {
         let rng = self.parts.timers.rng();
         self.parts
             .joining
-            .record_cluster(to, ended.is_other_cluster, rng, &mut out);
+            .record_cluster(to, ended.other_cluster.as_deref(), rng, &mut out);
         if was_dialled {
             self.parts.joining.record_protocol(to, ended.mismatch, now);
             let is_rejected = matches!(ended.failure, Some(DialError::Refused | DialError::Closed));

@@ -119,7 +119,7 @@ fn dial_each_occupant(
                 .parts
                 .joining
                 .other_cluster
-                .extend(is_mutated.then_some(seed));
+                .extend(is_mutated.then(|| (seed, OTHER_CLUSTER.to_owned())));
         }
         findings.push(Finding {
             occupant,

@@ -300,7 +300,10 @@ impl Link {
         let failure = reply.as_ref().err().cloned();
         let reply = reply.map(|frame| self.open_reply(to, packet_id, frame, now));
 
-        let is_other_cluster = matches!(reply, Ok(Err(WireError::OtherCluster(_))));
+        let other_cluster = match &reply {
+            Ok(Err(WireError::OtherCluster(name))) => Some(name.clone()),
+            Ok(_) | Err(_) => None,
+        };
         // Check whether the response shows an incompatible protocol version. If this attempt sent the version probe
         // instead of the real request, an acknowledgement shows that the peer is older.
         let was_version_probe = retries.as_ref().is_some_and(RequestRetries::is_probe);
@@ -351,7 +354,7 @@ impl Link {
             recipient,
             response,
             failure,
-            is_other_cluster,
+            other_cluster,
             mismatch,
         })
     }

@@ -44,8 +44,8 @@ pub(crate) struct FinishedDial<'a> {
     /// The error if the connection itself failed, for example because it was refused or timed out. The failure detector
     /// uses it to tell a crashed process from an unreachable host.
     pub(crate) failure: Option<DialError>,
-    /// True if the peer answered with another cluster's name. With encryption, that answer is authenticated.
-    pub(crate) is_other_cluster: bool,
+    /// The name with which the peer answered, if it is another cluster's. With encryption, that answer is authenticated.
+    pub(crate) other_cluster: Option<String>,
     /// Set if the peer has shown that it is incompatible. With encryption, that answer is authenticated.
     pub(crate) mismatch: Option<PeerProtocolMismatch>,
 }

@@ -228,6 +228,7 @@ impl Publisher {
         now: Instant,
     ) -> bool {
         self.refresh_at = now + REFRESH_INTERVAL;
+        sources.providers.update_other_clusters(machine);
 
         // The operator's rules, and the view, tell the time by the snapshots.
         let has_server = self.server.is_some() || machine.bootstrap_status().server.is_some();

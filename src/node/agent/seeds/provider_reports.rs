@@ -1,10 +1,12 @@
 //! Keeps the latest report and the seeds of each provider, and this host's location as they give it.
 
-use std::{sync::Arc, time::Instant};
+use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Instant};
 
 use chronik_core::{
+    bootstrap::{Reason, WaitCause},
     discovery::{ProviderSeeds, ProviderTraits},
     machine::Machine,
+    node::ClusterName,
 };
 
 use super::cloud_tags::Location;
@@ -35,6 +37,7 @@ impl ProviderReports {
         let current = Arc::new(Discovery {
             index: about.index_base() + 1,
             providers: pollers.iter().map(ProviderPoller::report).collect(),
+            other_clusters: BTreeMap::new(),
         });
         Self {
             about,
@@ -85,10 +88,19 @@ impl ProviderReports {
         });
         self.channels.seeds.send_replace(providers.collect());
 
-        self.current = Arc::new(Discovery {
-            index: self.current.index + 1,
-            providers: reports,
-        });
+        let discovery = Arc::make_mut(&mut self.current);
+        discovery.providers = reports;
+        discovery.index += 1;
+    }
+
+    /// Stores the seeds whose agents have another `--cluster`.
+    pub(crate) fn update_other_clusters(&mut self, machine: &Machine) {
+        let found = other_clusters(machine);
+        if found != self.current.other_clusters {
+            let discovery = Arc::make_mut(&mut self.current);
+            discovery.other_clusters = found;
+            discovery.index += 1;
+        }
     }
 
     /// Gossips the zone and the region that the providers report for this host, and keeps them for the next start.
@@ -114,4 +126,36 @@ impl ProviderReports {
             Some((report.provider, instance.zone.clone()?))
         })
     }
+}
+
+/// Returns the seeds whose agents have another `--cluster`. An agent in quarantine gossips under a derived name, which
+/// says nothing about its flag.
+fn other_clusters(machine: &Machine) -> BTreeMap<SocketAddr, ClusterName> {
+    let answers = machine.gossip().other_clusters();
+    let fault = machine.bootstrap_status().fault.as_ref();
+    let is_quarantined = fault
+        .and_then(Reason::wait_cause)
+        .is_some_and(|cause| WaitCause::is_quarantine(cause.code));
+    if answers.is_empty() || is_quarantined {
+        return BTreeMap::new();
+    }
+
+    let mut found: BTreeMap<_, _> = answers
+        .iter()
+        .filter(|(_, name)| !is_name_of_copies(name))
+        .filter_map(|(seed, name)| Some((*seed, name.parse().ok()?)))
+        .collect();
+
+    // A corrected agent joins by itself, and may not be dialled again for a long time.
+    for member in machine.membership().active() {
+        found.remove(&member.addr);
+    }
+    found
+}
+
+/// Returns true if `name` has the form under which agents gossip in quarantine: `copy-` and 16 hexadecimal digits.
+fn is_name_of_copies(name: &str) -> bool {
+    name.strip_prefix("copy-").is_some_and(|digest| {
+        digest.len() == 16 && digest.bytes().all(|byte| byte.is_ascii_hexdigit())
+    })
 }

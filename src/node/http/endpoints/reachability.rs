@@ -70,7 +70,7 @@ pub(crate) async fn get(
 
     let body = json(&ReachabilityResponse {
         live: Reachability { from, left_out },
-        silent_seeds: snapshot.silent_seeds(),
+        silent_seeds: snapshot.unjoined_seeds(),
         failed: failed_agents(&api.handle.assess(&snapshot)),
     });
     Ok(IndexedResponse::with_content_etag(members.index, body).to_response(&headers))

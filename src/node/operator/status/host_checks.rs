@@ -1,15 +1,16 @@
-//! Checks this host's settings and free space for the status. That takes file I/O, which the event loop must not wait for.
+//! Checks this host's settings, state and free space for the status. That takes file I/O, which the event loop must not wait for.
 
 use std::{path::Path, time::Duration};
 
 use chronik_os::{clock::now, socket_owner, systemd};
-use chronik_rules::status::{Code, Problem};
+use chronik_rules::status::{Code, Problem, list};
 
 use crate::{
     config::{Config, HttpAddr},
     handle::{Handle, live_config::LiveConfig},
     storage::{
         disk_space::{OldCopies, VolumeSpace},
+        state_dir::StateDir,
         volume_record,
     },
 };
@@ -20,7 +21,7 @@ const INTERVAL: Duration = Duration::from_secs(10);
 const MAX_NAMED_COPIES: usize = 10;
 
 /// Publishes this host's notes, volumes and settings for the status. Repeats that after each reload, when `start_error`
-/// changes and, on a host with `--server`, at intervals. Only such a host has its volumes measured.
+/// changes, and at intervals. Only a host with `--server` has its volumes measured.
 pub(crate) async fn watch(handle: Handle, mut configuration: LiveConfig) {
     let mut rejections = configuration.is_rejected.subscribe();
     let mut start_errors = configuration.start_error.subscribe();
@@ -74,12 +75,12 @@ pub(crate) async fn watch(handle: Handle, mut configuration: LiveConfig) {
             () = configuration.wait_for_reload(active.readings) => {}
             _ = rejections.changed() => {}
             _ = start_errors.changed() => {}
-            () = tokio::time::sleep(INTERVAL), if active.config.server.is_some() => {}
+            () = tokio::time::sleep(INTERVAL) => {}
         }
     }
 }
 
-/// Returns the notes about a failed reload, nearly full volumes and an unprotected API.
+/// Returns the findings about a deleted state, a failed reload, nearly full volumes and an unprotected API.
 fn check(
     config: &Config,
     is_rejected: bool,
@@ -89,6 +90,9 @@ fn check(
     let me = Some(config.node_name.as_str());
     let mut notes = Vec::new();
 
+    if StateDir::lacks_node(&config.state_dir) {
+        notes.push(deleted_state(config));
+    }
     if is_rejected {
         let message = "the last reload failed, so the agent may not start again";
         let fix = "run `chronik-agent config reload` to reload and see the error";
@@ -101,6 +105,21 @@ fn check(
         notes.push(note);
     }
     notes
+}
+
+/// Describes a state that was deleted under the running agent. It is not written again: some of its files exist only on
+/// disk, the key without them could break a promise, and a deletion before a restart is how an operator starts afresh.
+fn deleted_state(config: &Config) -> Problem {
+    let me = config.node_name.as_str();
+    let message = format!(
+        "the state of {me} is gone from --state-dir {}, so its next start loses its id, its votes and any drain",
+        config.state_dir.display()
+    );
+    let fix = format!(
+        "if the directory was moved or unmounted, put it back, but never an older copy; otherwise restart the agent \
+         on {me}, which joins as a new node"
+    );
+    Problem::new(Code::StateUnsaved, Some(me), message).with_fix(fix)
 }
 
 /// Returns the volumes of the data and the state. The agent may not see the server's mounts, so it prefers those that
@@ -155,10 +174,7 @@ fn nearly_full(me: Option<&str>, volumes: &[VolumeSpace], copies: &OldCopies) ->
     let mut message = format!("the volume of {} is over 90% full", full.join(" and "));
     let mut fix = "free space there, or grow the volume";
     if !copies.is_empty() {
-        message = format!(
-            "{message}; old data was moved aside to {}",
-            copies.join(", ")
-        );
+        message = format!("{message}; old data was moved aside to {}", list(&copies));
         fix = "grow the volume, or free space by deleting the copies that you do not need";
     }
     Some(Problem::note(Code::DiskNearlyFull, me, message).with_fix(fix))

@@ -1,7 +1,10 @@
-//! Reports the seed providers that fail or find nobody.
+//! Reports the seed providers that fail, find nobody, or find the agents of another cluster.
 
-use chronik_rules::status::{Code, Problem};
+use std::collections::BTreeSet;
 
+use chronik_rules::status::{Code, Problem, list};
+
+use super::loopback_endpoints;
 use crate::snapshot::{ProviderReport, Snapshot};
 
 /// Number of consecutive failed polls after which a seed provider that once worked makes the cluster `degraded`.
@@ -11,7 +14,32 @@ pub(super) fn problems(snapshot: &Snapshot) -> Vec<Problem> {
     let reports = snapshot.discovery.providers.iter();
     reports
         .filter_map(|report| failing(report).or_else(|| empty(report, snapshot)))
+        .chain(other_clusters(snapshot))
+        .chain(loopback_endpoints::problem(&snapshot.membership))
         .collect()
+}
+
+/// Describes the seeds whose agents have another `--cluster`. This is only a note once the agent has found its own
+/// kind, because deployments may share their seeds.
+fn other_clusters(snapshot: &Snapshot) -> Option<Problem> {
+    let found = &snapshot.discovery.other_clusters;
+    if found.is_empty() {
+        return None;
+    }
+
+    let ours = &snapshot.about.cluster;
+    let seeds = list(&Vec::from_iter(found.keys().map(ToString::to_string)));
+    let names = BTreeSet::from_iter(found.values().map(ToString::to_string));
+    let theirs = list(&Vec::from_iter(names));
+    let message = format!(
+        "this agent has --cluster {ours}, but is refused at {seeds}, where --cluster is {theirs}"
+    );
+    let fix = "if these hosts belong together, restart those that have the wrong name with the right --cluster; \
+               otherwise remove those addresses from the seeds";
+
+    let mut problem = Problem::new(Code::named("foreign_seed"), None, message).with_fix(fix);
+    problem.degrades = !snapshot.joined && snapshot.founding.cluster.is_none();
+    Some(problem)
 }
 
 /// Describes a failing seed provider, or returns `None` if its last poll had no error. That degrades the cluster if the

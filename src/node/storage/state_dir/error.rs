@@ -31,6 +31,16 @@ pub enum StateError {
         /// The pid of the process that holds the lock, read from the lock file.
         pid: Option<u32>,
     },
+    /// The directory's content is gone, although this agent holds its lock.
+    #[error(
+        "--state-dir {} was deleted or moved while the agent was running; \
+         put it back, or restart the agent as a new node",
+        .path.display()
+    )]
+    Deleted {
+        /// The path of the state directory.
+        path: PathBuf,
+    },
     /// Other users can access the directory, and the agent cannot restrict its mode because it contains unrelated
     /// files.
     #[error(
@@ -78,11 +88,13 @@ impl StateError {
     pub(crate) fn reason(&self) -> Reason {
         match self {
             Self::Former { .. } => Reason::OldRecord,
-            Self::Io { .. } | Self::Locked { .. } | Self::Open { .. } | Self::Damaged { .. } => {
-                Reason::Fault {
-                    why: self.to_string(),
-                }
-            }
+            Self::Io { .. }
+            | Self::Locked { .. }
+            | Self::Deleted { .. }
+            | Self::Open { .. }
+            | Self::Damaged { .. } => Reason::Fault {
+                why: self.to_string(),
+            },
         }
     }
 }
