@@ -35,6 +35,7 @@ mod state_search;
 pub mod string_enum;
 #[expect(missing_docs, reason = "internal; some names need no comment")]
 pub mod succession;
+pub mod suggestion;
 pub mod trust;
 #[expect(missing_docs, reason = "internal; some names need no comment")]
 pub mod turn;

@@ -105,8 +105,7 @@ pub use self::{
     member_list::{ClusterMemberEntry, ClusterMemberList, ObservedHealth, ReconfigCapabilities},
     membership_change::{Change, JoiningServer, NamedMember, Removal, Step},
     operator_request::{
-        HasGroupKey, Note, OperatorRequest, OperatorRequestRefused, Plan, PlannedStep,
-        RequestEvaluation,
+        Note, OperatorRequest, OperatorRequestRefused, Plan, PlannedStep, RequestEvaluation,
     },
     pinned::takeover,
     placement::{Placement, Redundancy, ReplicaGroup, summarize},

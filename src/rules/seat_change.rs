@@ -10,6 +10,7 @@ use chronik_core::{
     node::NodeId,
     quorum::Quorum,
     succession,
+    suggestion::Suggestion,
 };
 
 /// What the agent that receives the request knows.
@@ -50,7 +51,10 @@ pub enum Refusal {
     LastCopy(String),
     #[error("{0} cannot be reached at its address: correct its --advertise, or open that port")]
     Unreachable(String),
-    #[error("an earlier replacement is unfinished: first run `chronik-agent voters add {0}`")]
+    #[error(
+        "an earlier replacement is unfinished: first run {command}",
+        command = Suggestion::AddVoter(&.0.to_string())
+    )]
     Unfinished(NodeId),
     #[error("{0} is not a live agent with the role `server`: see `chronik-agent members`")]
     NoServer(String),

@@ -56,6 +56,8 @@ pub enum Refusal<'a> {
     Unmanaged(UnmanagedMajority),
     /// The quorum is not lost.
     HasLeader,
+    /// This voter's agent does not answer, but has not failed yet, so its last reports still stand in the way.
+    Silent(&'a Member),
     /// No live voter has usable data, or the named server has none.
     NoData,
     /// This agent cannot tell whether its server has a leader.
@@ -116,7 +118,29 @@ pub fn choose<'a>(
     // An id that gossip does not know counts as none. `compare` refuses if the kept data is unusable, if another copy
     // may be better, or if another voter's server may still run.
     let named = named.and_then(|id| membership.members.get(&id));
-    compare(&live_voters, named, is_ranked)
+    compare(&live_voters, named, is_ranked).map_err(|refusal| {
+        let is_about_running = matches!(refusal, Refusal::HasLeader | Refusal::Running { .. });
+        let silent = live_voters.iter().find(|voter| is_silent(voter, quorum));
+        match silent {
+            Some(voter) if is_about_running => Refusal::Silent(voter),
+            Some(_) | None => refusal,
+        }
+    })
+}
+
+/// Says why a recovery waits for the silent agent `name`, and for how long. An agent that hears from nobody holds its
+/// declarations of failure back for 25 s.
+pub fn describe_silence(name: &str) -> String {
+    format!(
+        "a recovery must wait until the silent agent of {name} counts as failed, which takes about \
+         30 s from its last answer"
+    )
+}
+
+/// Returns true if the quorum misses a live voter whose last report says that its server runs.
+fn is_silent(voter: &Member, quorum: &Quorum) -> bool {
+    let mut missing = quorum.missing.iter();
+    may_run(voter) && missing.any(|missing| missing.id == Some(voter.id))
 }
 
 /// Returns the servers that still run, with a leader, in a configuration that a recovery has replaced.

@@ -318,7 +318,7 @@ def test_keyless_cluster_admits_on_request(cluster):
     new.stop()
     new.edit("agent", f"={url}", "")
 
-    message = new.start().wait_for_reason("not_admitted", "admit this server with `chronik-agent voters add NODE`")
+    message = new.start().wait_for_reason("not_admitted", f"admit this server with `chronik-agent voters add {new}`")
     assert message.startswith("the server is not among the members yet")
     eventually(lambda: "the server is not among the members yet" in new.log("server"))
     assert len(cluster.kind.members(first)) == 3

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use chronik_core::{membership::MemberStatus, node::Endpoints};
+use chronik_core::{membership::MemberStatus, node::Endpoints, suggestion::Suggestion};
 use chronik_node::api::{
     self,
     bootstrap::{DecisionName, OverrideRequest, OverrideResponse},
@@ -133,9 +133,8 @@ pub(super) async fn founders(
         if let Err(error) = result {
             // The server's user may not send an override.
             return Err(Refused.because(format!(
-                "cannot add the initial members' endpoints with \
-                 `chronik-agent bootstrap override --founders {}`: {error}",
-                request.founders.join(",")
+                "cannot add the initial members' endpoints with {}: {error}",
+                Suggestion::Override(&request.founders.join(","))
             )));
         }
     }

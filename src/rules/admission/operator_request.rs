@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use chronik_core::{bootstrap::ServerId, node::NodeId};
+use chronik_core::{bootstrap::ServerId, node::NodeId, suggestion::Suggestion};
 
 use super::{
     membership_change::{NamedMember, Step},
@@ -111,31 +111,24 @@ pub enum OperatorRequestRefused {
     NotListed(ServerId),
     /// The member to replace is not a voter.
     #[error(
-        "{0} is not a voter, so it cannot be replaced: remove it with \
-         `chronik-agent voters remove {0}`"
+        "{0} is not a voter, so it cannot be replaced: remove it with {command}",
+        command = Suggestion::RemoveVoter(&.0.name)
     )]
     NoVoter(NamedMember),
     /// No empty server is waiting to replace the voter.
     #[error(
-        "no new server without data is waiting to replace {0}: start one with its agent, {hint}",
-        hint = next_step_hint(.1)
+        "no new server without data is waiting to replace {0}: start one with its agent, then retry"
     )]
-    NoNewcomer(NamedMember, HasGroupKey),
+    NoNewcomer(NamedMember),
+    /// Without a gossip key, the agents do not choose among several new servers.
+    #[error(
+        "several new servers are waiting to replace {0}, and there is no gossip key: stop the \
+         agents of all but one, then retry"
+    )]
+    SeveralNewcomers(NamedMember),
     /// The change would cost the quorum, or is blocked, for the given reason.
     #[error("{0}")]
     For(MembershipWaitReason),
-}
-
-/// True if a gossip encryption key is set.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct HasGroupKey(pub bool);
-
-fn next_step_hint(key: &HasGroupKey) -> &'static str {
-    if key.0 {
-        "then retry"
-    } else {
-        "then run `chronik-agent voters add NODE`"
-    }
 }
 
 impl fmt::Display for PlannedStep {
@@ -186,10 +179,11 @@ impl fmt::Display for Note {
                 )
             }
             Self::AddAfterwards(name) => {
+                let command = Suggestion::AddVoter(name);
                 write!(
                     f,
-                    "without a gossip key no server is admitted automatically, so run \
-                     `chronik-agent voters add {name}` after this step"
+                    "without a gossip key no server is admitted automatically, so run {command} \
+                     after this step"
                 )
             }
         }

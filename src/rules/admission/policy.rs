@@ -527,6 +527,7 @@ impl<'a> PolicyEvaluator<'a> {
         let dead_since = self.timers.dead_since(id).unwrap_or(self.now);
         let dead_for = self.now.saturating_duration_since(dead_since);
         let timeout = self.observation.settings.replace_failed;
+        let timeout = timeout.filter(|_timeout| self.is_repair_enabled());
         MembershipWaitReason::VoterToReplace {
             voter: named,
             left: timeout.map(|timeout| timeout.saturating_sub(dead_for)),

@@ -142,7 +142,15 @@ impl PolicyEvaluator<'_> {
 
     /// Checks everything that the automatic addition of an agent's server needs.
     fn check_admission(&self, node: NodeId, agent: &Agent) -> Result<(), MembershipWaitReason> {
-        self.check_can_join(agent)?;
+        let may_join = self.check_can_join(agent);
+        // The remedy for a missing key is `voters add`, but a voter that is down calls for `voters replace`.
+        if may_join == Err(MembershipWaitReason::NoGroupKey)
+            && let Some((id, voter)) = self.observation.voters().find(|(_, voter)| !voter.is_up())
+        {
+            return Err(self.voter_down_reason(id, voter));
+        }
+        may_join?;
+
         self.check_quorum()?;
         if self.observation.list.kind.has_learners() {
             self.check_can_add_learner()?;

@@ -16,8 +16,7 @@ use super::{
     member_list::ClusterMemberEntry,
     membership_change::{Change, JoiningServer, Removal},
     operator_request::{
-        HasGroupKey, Note, OperatorRequest, OperatorRequestRefused, Plan, PlannedStep,
-        RequestEvaluation,
+        Note, OperatorRequest, OperatorRequestRefused, Plan, PlannedStep, RequestEvaluation,
     },
     policy::{PolicyEvaluator, named_member},
     policy_input::{Agent, AgentServerState},
@@ -178,8 +177,8 @@ impl<'a> RequestPlanner<'a> {
         }
         if let Some((_, learner)) = policy.promotable_learners().next() {
             let then = vec![PlannedStep::Votes(learner.name.clone())];
-            let in_place = None;
-            return self.replace_by_removing_first(id, voter, then, in_place);
+            let newcomer = None;
+            return self.replace_by_removing_first(id, voter, then, newcomer);
         }
 
         // Otherwise a server must join: preferably the one on the voter's own host.
@@ -190,12 +189,11 @@ impl<'a> RequestPlanner<'a> {
         if policy.observation.list.kind.has_learners() {
             return self.replace_with_learner(id, voter);
         }
-        // Without learners, the voter is removed first. Its successor must be one that is then added automatically.
-        let Some((_, agent)) = policy.joiners().next() else {
+        // Without learners, the voter is removed first.
+        let Some((_, agent)) = self.newcomer() else {
             return Err(self.no_replacement_error(id, voter));
         };
-        let in_place = None;
-        self.replace_by_removing_first(id, voter, self.join_steps(agent), in_place)
+        self.replace_by_removing_first(id, voter, self.join_steps(agent), Some(&agent.name))
     }
 
     /// Plans to give the ordinal of a voter that is down to an empty server.
@@ -226,12 +224,12 @@ impl<'a> RequestPlanner<'a> {
             return Ok(RequestEvaluation::Waits(reason));
         }
 
-        let Some((node, agent)) = policy.joiners().next() else {
+        let Some((node, agent)) = self.newcomer() else {
             return Err(self.no_replacement_error(id, voter));
         };
         if !voter.is_up() && !policy.observation.list.kind.admits_beside_the_dead {
-            let in_place = None;
-            return self.replace_by_removing_first(id, voter, self.join_steps(agent), in_place);
+            let then = self.join_steps(agent);
+            return self.replace_by_removing_first(id, voter, then, Some(&agent.name));
         }
 
         // The replacement begins only if it can finish, so the removal is planned now and that plan discarded.
@@ -264,18 +262,18 @@ impl<'a> RequestPlanner<'a> {
         self.build_plan(change, then, notes)
     }
 
-    /// Plans a replacement that starts by removing the old voter, and continues with the steps in `then`. `in_place`
-    /// names the successor if it is on that voter's own host. Without a gossip key it is not added automatically, so
+    /// Plans a replacement that starts by removing the old voter, and continues with the steps in `then`. `newcomer`
+    /// names the successor if it is not a member yet. Without a gossip key it is not added automatically, so
     /// the plan tells the operator to add it.
     fn replace_by_removing_first(
         &self,
         id: &ServerId,
         voter: &ClusterMemberEntry,
         then: Vec<PlannedStep>,
-        in_place: Option<&str>,
+        newcomer: Option<&str>,
     ) -> PlannerResult {
         let mut notes = self.notes(self.policy.tally.without_voter(voter.is_up()));
-        if let Some(name) = in_place
+        if let Some(name) = newcomer
             && !self.policy.observation.settings.has_group_key
         {
             notes.push(Note::AddAfterwards(name.to_owned()));
@@ -330,10 +328,36 @@ impl<'a> RequestPlanner<'a> {
         id: &ServerId,
         voter: &ClusterMemberEntry,
     ) -> OperatorRequestRefused {
-        OperatorRequestRefused::NoNewcomer(
-            named_member(id, voter),
-            HasGroupKey(self.policy.observation.settings.has_group_key),
-        )
+        let has_key = self.policy.observation.settings.has_group_key;
+        if !has_key && self.addable_servers().len() > 1 {
+            return OperatorRequestRefused::SeveralNewcomers(named_member(id, voter));
+        }
+        OperatorRequestRefused::NoNewcomer(named_member(id, voter))
+    }
+
+    /// Returns the server that a replacement adds. Without a gossip key, no host can prove that it belongs to the
+    /// cluster, so the operator's request stands only for a sole candidate.
+    fn newcomer(&self) -> Option<(NodeId, &Agent)> {
+        if self.policy.observation.settings.has_group_key {
+            return self.policy.joiners().next();
+        }
+        match self.addable_servers().as_slice() {
+            [only] => Some(*only),
+            _ => None,
+        }
+    }
+
+    /// Returns the new servers that an operator may add.
+    fn addable_servers(&self) -> Vec<(NodeId, &Agent)> {
+        let policy = &self.policy;
+        let mut servers = Vec::new();
+        for (&node, agent) in &policy.observation.agents {
+            let may_join = policy.is_candidate(node, agent) && self.check_can_join(agent).is_ok();
+            if may_join && !policy.facts.unfit.contains_key(&node) {
+                servers.push((node, agent));
+            }
+        }
+        servers
     }
 
     /// Returns a plan that begins with `change`, unless the guard rejects that.

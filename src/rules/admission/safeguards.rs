@@ -8,7 +8,7 @@ use std::{
     fmt,
 };
 
-use chronik_core::{bootstrap::ServerId, server_version::Mismatch};
+use chronik_core::{bootstrap::ServerId, server_version::Mismatch, suggestion::Suggestion};
 
 use super::membership_change::NamedMember;
 
@@ -205,11 +205,12 @@ impl Hold {
                 ..
             } => format!(
                 "follow \"Replace a host\" in chronik.md, which keeps the number of voters, or \
-                 accept the loss with `chronik-agent voters remove {name} --i-will-lose-data`"
+                 accept the loss with {}",
+                Suggestion::RemoveVoter(name).accepting_loss()
             ),
             Self::Reassignment { name, .. } => format!(
-                "copy the data to a larger cluster, or accept the loss with \
-                 `chronik-agent voters add {name} --i-will-lose-data` on a running voter"
+                "copy the data to a larger cluster, or accept the loss with {} on a running voter",
+                Suggestion::AddVoter(name).accepting_loss()
             ),
             Self::ReplicasUnavailable { member, .. } => {
                 or_accept_loss("start their servers", member)
@@ -251,17 +252,16 @@ impl fmt::Display for Hold {
 
 /// Adds to a remedy that keeps the data the alternative of removing the member and losing it.
 fn or_accept_loss(safe: &str, member: &NamedMember) -> String {
-    format!(
-        "{safe}, or accept the loss with `chronik-agent voters remove {member} --i-will-lose-data`"
-    )
+    let command = Suggestion::RemoveVoter(&member.name).accepting_loss();
+    format!("{safe}, or accept the loss with {command}")
 }
 
 /// Returns what an operator must do next so that an empty server can take over from `member`.
 fn next_takeover_step(member: &NamedMember, successor: Option<&str>, is_stopped: bool) -> String {
     match (successor, is_stopped) {
         (Some(successor), true) => format!(
-            "accept the loss with `chronik-agent voters replace {member} --i-will-lose-data` on a \
-             running voter, which starts {successor} empty in its place"
+            "accept the loss with {} on a running voter, which starts {successor} empty in its place",
+            Suggestion::ReplaceVoter(&member.name).accepting_loss()
         ),
         (Some(successor), false) => {
             format!("shut its host down, so that {successor} can take its place")

@@ -658,6 +658,34 @@ fn replacement_uses_learner_joiner_or_same_server_emptied() {
 }
 
 #[test]
+fn replacement_without_a_key_needs_a_sole_new_server() {
+    let keyless = |new_servers| {
+        let mut observation = look(ETCD, 3, new_servers);
+        mark_down(&mut observation, 0, true);
+        observation.settings.has_group_key = false;
+        observation
+    };
+    let replace = OperatorRequest::Replace(member(0));
+
+    let plan = ask(&keyless(1), &replace);
+    assert!(
+        plan.starts_with("first remove a, then start the server of d,"),
+        "{plan}"
+    );
+    let refusal = ask(&keyless(2), &replace);
+    assert!(refusal.starts_with("refused: several new"), "{refusal}");
+    let refusal = ask(&keyless(0), &replace);
+    assert!(refusal.starts_with("refused: no new server"), "{refusal}");
+
+    // No countdown runs without a key, so the refusal of an addition names the replacement.
+    assert_eq!(
+        ask(&keyless(1), &OperatorRequest::Add(id(3))),
+        "refused: voter a is gone and not replaced yet: start a, or replace it with \
+         `chronik-agent voters replace a`"
+    );
+}
+
+#[test]
 fn refusal_states_cause_and_fix() {
     let down_voter = "voter b is down, and no voter can be safely added or removed while it is down and \
         the number of voters is odd: start b, or replace it with `chronik-agent voters replace b`";

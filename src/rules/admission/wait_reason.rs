@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, fmt, time::Duration};
 
-use chronik_core::node::NodeId;
+use chronik_core::{node::NodeId, suggestion::Suggestion};
 
 use super::membership_change::NamedMember;
 
@@ -14,7 +14,7 @@ pub enum MembershipWaitReason {
     VoterToReplace {
         /// The dead voter.
         voter: NamedMember,
-        /// Time until the voter is replaced, or `None` with `--replace-failed never`.
+        /// Time until the voter is replaced, or `None` if automatic repair is off.
         left: Option<Duration>,
     },
     /// The leader cannot reach a voter, but that voter is not confirmed dead.
@@ -196,6 +196,11 @@ impl MembershipWaitReason {
 
     /// Describes what an operator can do to unblock the membership change.
     pub fn remedy(&self) -> String {
+        self.remedy_for("NODE")
+    }
+
+    /// Returns the remedy for the waiting server of the agent `joiner`.
+    pub fn remedy_for(&self, joiner: &str) -> String {
         match self {
             // Zero means that the timeout has expired, or that `without_times` has cleared the countdown.
             Self::VoterToReplace {
@@ -216,7 +221,8 @@ impl MembershipWaitReason {
                 )
             }
             Self::VoterToReplace { voter, left: None } | Self::VoterDown { voter } => {
-                format!("start {voter}, or replace it with `chronik-agent voters replace {voter}`")
+                let command = Suggestion::ReplaceVoter(&voter.name);
+                format!("start {voter}, or replace it with {command}")
             }
             Self::EnoughVoters { .. } => {
                 "nothing to do; --voters sets the target number of voters".to_owned()
@@ -231,9 +237,10 @@ impl MembershipWaitReason {
                  /v1/server before requesting a bootstrap decision"
                     .to_owned()
             }
-            Self::NoGroupKey => "set a gossip key on every agent, or admit this server with \
-                 `chronik-agent voters add NODE`"
-                .to_owned(),
+            Self::NoGroupKey => {
+                let command = Suggestion::AddVoter(joiner);
+                format!("set a gossip key on every agent, or admit this server with {command}")
+            }
             Self::NotProven => {
                 "give it the cluster's gossip key with --encrypt-key-file".to_owned()
             }
@@ -244,10 +251,8 @@ impl MembershipWaitReason {
                 "nothing to do; see the server's log if this persists".to_owned()
             }
             Self::AddressListed { member } => {
-                format!(
-                    "replace that member with `chronik-agent voters replace {member}`, or \
-                     advertise another address"
-                )
+                let command = Suggestion::ReplaceVoter(&member.name);
+                format!("replace that member with {command}, or advertise another address")
             }
             Self::NotUpYet {
                 member,
@@ -259,10 +264,12 @@ impl MembershipWaitReason {
                 )
             }
             Self::NotUpYet { member, left: None } => {
-                format!("start {member}, or remove it with `chronik-agent voters remove {member}`")
+                let command = Suggestion::RemoveVoter(&member.name);
+                format!("start {member}, or remove it with {command}")
             }
             Self::SingleVoter => {
-                "run `chronik-agent voters add NODE`, and start the server immediately".to_owned()
+                let command = Suggestion::AddVoter(joiner);
+                format!("run {command}, and start the server immediately")
             }
             Self::LastVoter => "add another voter first, or stop it without --for-good".to_owned(),
             Self::InLine => "nothing to do".to_owned(),

@@ -5,6 +5,7 @@ use chronik_core::{
     node::NodeId,
     problem_code::Code,
     shared_state::{server_start::ServerStart, verdict::Finding},
+    suggestion::Suggestion,
     turn::Purpose,
 };
 
@@ -159,17 +160,20 @@ impl StaleServer<'_> {
 
     fn restart_advice(&self) -> String {
         let Self { name, start, .. } = self;
-        let consent = if start.needs_consent {
-            " --i-will-lose-data"
-        } else {
-            ""
+        let show = |command: Suggestion<'_>| {
+            if start.needs_consent {
+                command.accepting_loss().to_string()
+            } else {
+                command.to_string()
+            }
         };
         let by_hand = if start.is_supervised {
-            format!("run `chronik-agent maintenance restart{consent}` on {name}")
+            format!("run {} on {name}", show(Suggestion::Restart))
         } else {
             format!(
-                "on {name}, run `chronik-agent maintenance acquire{consent}`, restart the server \
-                 through `exec`, and run `chronik-agent maintenance release`"
+                "on {name}, run {}, restart the server through `exec`, and run \
+                 `chronik-agent maintenance release`",
+                show(Suggestion::AcquireTurn)
             )
         };
 

@@ -9,6 +9,7 @@ use chronik_core::{
         RepairCause, TIMEOUT_GRACE, millis,
         verdict::{Finding, MemberState, MemberVerdict, NextStep, Verdict},
     },
+    suggestion::Suggestion,
 };
 
 use super::{
@@ -598,9 +599,8 @@ impl Findings<'_> {
     fn growth_advice(&self, missing: usize) -> String {
         // Without learners, a second voter is never added automatically, because writes pause until it runs.
         if let Some(name) = self.second_voter() {
-            return format!(
-                "run `chronik-agent voters add {name}`; writes pause until its server has started"
-            );
+            let command = Suggestion::AddVoter(name);
+            return format!("run {command}; writes pause until its server has started");
         }
 
         let no_step = None;

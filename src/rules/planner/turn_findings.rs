@@ -4,6 +4,7 @@ use chronik_core::{
     node::NodeId,
     problem_code::Code,
     shared_state::verdict::Finding,
+    suggestion::Suggestion,
     turn::{Ledger, Purpose, Turn},
 };
 
@@ -114,8 +115,8 @@ fn unfinished(guard: &TurnGuard<'_>, turn: &Turn) -> Finding {
         Purpose::Restart => (
             "come back from",
             format!(
-                "bring back its server, or continue without it with \
-                 `chronik-agent maintenance release --node {name}`"
+                "bring back its server, or continue without it with {}",
+                Suggestion::ReleaseTurn(&name.to_string())
             ),
         ),
     };

@@ -70,7 +70,7 @@ pub(super) fn statuses(
         // data. If the member list does not show `has_run`, a voter counts as started above, and a learner is listed.
         let has_data = agent.server == AgentServerState::Begun;
         let is_listed = member.is_some_and(|member| has_data || member.has_run != Some(true));
-        let wait = delay_of(node, waits);
+        let wait = delay_of(node, &agent.name, waits);
         if !is_listed && wait.is_none() {
             continue;
         }
@@ -110,10 +110,13 @@ fn members_to_join(inputs: &Inputs<'_>, observation: &ClusterObservation) -> Vec
 }
 
 /// Returns why an agent's server must wait, in the form that is sent to that agent.
-fn delay_of(node: NodeId, (outcome, holds): &Waits) -> Option<AdmissionDelay> {
+fn delay_of(node: NodeId, name: &str, (outcome, holds): &Waits) -> Option<AdmissionDelay> {
     match holds.get(&node) {
         Some(hold) => Some(delay_from_error(&hold.problem(), hold.remedy())),
-        None => outcome.waits.get(&node).map(to_wire_reason),
+        None => outcome
+            .waits
+            .get(&node)
+            .map(|wait| to_wire_reason(wait, name)),
     }
 }
 
@@ -137,7 +140,7 @@ pub fn delay_from_error(problem: &str, remedy: String) -> AdmissionDelay {
 
 /// Converts the reason why a server must wait for a membership change into the message format that is sent to that
 /// server's agent.
-fn to_wire_reason(wait: &MembershipWaitReason) -> AdmissionDelay {
+fn to_wire_reason(wait: &MembershipWaitReason, name: &str) -> AdmissionDelay {
     if let MembershipWaitReason::VoterToReplace { voter, .. } = wait {
         AdmissionDelay::VoterToReplace(voter.name.clone())
     } else if let MembershipWaitReason::VoterDown { voter } = wait {
@@ -149,7 +152,7 @@ fn to_wire_reason(wait: &MembershipWaitReason) -> AdmissionDelay {
     } else {
         // Any other reason is sent as text. Its countdown is cleared, so that the text does not change every second.
         let wait = wait.clone().without_times();
-        AdmissionDelay::Other(wait.sentence(), wait.remedy())
+        AdmissionDelay::Other(wait.sentence(), wait.remedy_for(name))
     }
 }
 
@@ -159,21 +162,22 @@ pub(super) fn servers(
     observation: &ClusterObservation,
     (outcome, holds): &Waits,
 ) -> Vec<WaitingServer> {
-    let waiting_server = |id: NodeId, code, message| {
+    let name_of = |id: NodeId| {
         let agent = observation.agents.get(&id);
-        let name = agent.map(|agent| agent.name.clone()).unwrap_or_default();
-        WaitingServer {
-            id,
-            name,
-            code,
-            message,
-        }
+        agent.map(|agent| agent.name.clone()).unwrap_or_default()
+    };
+    let waiting_server = |id, code, message| WaitingServer {
+        id,
+        name: name_of(id),
+        code,
+        message,
     };
 
     let mut servers = Vec::new();
     // An agent is in only one of the two maps. The countdown is cleared, so that the message stays the same.
     for (id, wait) in &outcome.waits {
-        let message = wait.clone().without_times().to_string();
+        let wait = wait.clone().without_times();
+        let message = format!("{}: {}", wait.sentence(), wait.remedy_for(&name_of(*id)));
         servers.push(waiting_server(*id, wait.code(), message));
     }
     for (id, hold) in holds {

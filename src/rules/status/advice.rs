@@ -1,11 +1,11 @@
 //! Defines what an operator can be advised to do, and puts it into words.
 
-use chronik_core::node::NodeId;
+use chronik_core::{node::NodeId, suggestion::Suggestion};
 
 use super::command::Command;
 
 /// Maximum number of names in one message.
-const MAX_NAMES: usize = 5;
+pub(super) const MAX_NAMES: usize = 5;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Advice {
@@ -150,7 +150,9 @@ impl Platform {
             return None;
         }
         let steps: Vec<String> = advice.iter().map(|step| self.step(step)).collect();
-        Some(steps.join("; "))
+        let fix = steps.join("; ");
+        // An alternative comes first if the harmless step does not apply, as to a terminated host.
+        Some(fix.trim_start_matches("otherwise ").to_owned())
     }
 
     /// Puts one piece of advice into words.
@@ -181,7 +183,8 @@ impl Platform {
                  there says why it cannot yet"
             ),
             Advice::Replace { voter, host } => {
-                format!("otherwise run `chronik-agent voters replace {voter}` on {host}")
+                let command = Suggestion::ReplaceVoter(voter);
+                format!("otherwise run {command} on {host}")
             }
             Advice::Run { condition, command } => format!("{condition}, run {command}"),
             Advice::LastResort {
@@ -200,10 +203,11 @@ impl Platform {
     fn task(self, task: Task, hosts: &[String]) -> String {
         let first = hosts.first().map_or("", String::as_str);
         let hosts = list(hosts);
+        // A frozen agent looks like a stopped one.
         let start = if self == Self::Host {
-            "run `systemctl start chronik-agent`"
+            "run `systemctl restart chronik-agent`"
         } else {
-            "start the agent"
+            "start or restart the agent"
         };
 
         match task {
@@ -305,8 +309,8 @@ fn last_resort(step: &LastResort) -> String {
             "run `chronik-agent backup restore`, which shows what a recovery would lose".to_owned()
         }
         LastResort::Recover(name) => format!(
-            "run `chronik-agent voters recover --keep {name} --i-will-lose-data` on {name}, which \
-             discards the writes that {name} has not received"
+            "run {} on {name}, which discards the writes that {name} has not received",
+            Suggestion::Recover(name).accepting_loss()
         ),
         LastResort::StopSurvivors(hosts) => {
             format!(
@@ -319,7 +323,7 @@ fn last_resort(step: &LastResort) -> String {
         }
         LastResort::Override(ids) => {
             let ids = Vec::from_iter(ids.iter().map(ToString::to_string)).join(",");
-            format!("run `chronik-agent bootstrap override --founders {ids} --i-will-lose-data`")
+            format!("run {}", Suggestion::Override(&ids).accepting_loss())
         }
         LastResort::GiveUp(name) => {
             format!(

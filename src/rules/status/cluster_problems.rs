@@ -7,6 +7,7 @@ use chronik_core::{
     membership::{Member, ReservedTag},
     problem_code::Code,
     shared_state::verdict::{Finding, Health, MemberState},
+    suggestion::Suggestion,
 };
 
 use super::{
@@ -152,13 +153,13 @@ fn unmanaged_voters(situation: &Situation<'_>) -> Option<Problem> {
             majority.describe_answers()
         );
         let command = if facts.can_restore() {
-            "backup restore"
+            "`chronik-agent backup restore --force`"
         } else {
-            "voters recover --keep NODE"
+            "`chronik-agent voters recover --keep NODE --force`"
         };
         let if_lost = format!(
             "only if those voters are lost for good and their addresses have been reused, run \
-             `chronik-agent {command} --force`, which can lose writes"
+             {command}, which can lose writes"
         );
         let problem = Problem::new(Code::QuorumUnknown, None, message);
         return Some(problem.with(advice).with_fix(if_lost));
@@ -309,6 +310,8 @@ fn last_resort_advice(situation: &Situation<'_>, outage: Outage<'_>) -> Vec<Advi
             unseen,
             suspects,
         });
+    } else if let Some(voter) = situation.voters.iter().find(|voter| is_silent(voter)) {
+        advice.push(Advice::Text(survivors::describe_silence(&voter.name)));
     }
 
     // If every voter has lost its data, that may have been on purpose. Otherwise the operator must make sure that the
@@ -352,10 +355,7 @@ fn last_resort(situation: &Situation<'_>) -> Option<LastResort> {
 
     // A failed agent is still listed as alive for a while, and a recovery would wait for it. A majority that runs
     // without agents could not be stopped.
-    let has_silent_agent = situation
-        .voters
-        .iter()
-        .any(|voter| voter.has_agent() && !voter.is_in_contact);
+    let has_silent_agent = situation.voters.iter().any(is_silent);
     if has_silent_agent || facts.unmanaged_majority().is_some() {
         return None;
     }
@@ -365,6 +365,10 @@ fn last_resort(situation: &Situation<'_>) -> Option<LastResort> {
         return Some(LastResort::Restore);
     }
     step_known_elsewhere(situation).or_else(|| recovery_from_survivor(situation))
+}
+
+fn is_silent(voter: &VoterState) -> bool {
+    voter.has_agent() && !voter.is_in_contact
 }
 
 /// Returns where to find the step if this agent has neither a driver nor a store, as on an observer, but gossip shows that
@@ -444,6 +448,7 @@ fn recovery_from_survivor(situation: &Situation<'_>) -> Option<LastResort> {
             | Refusal::Unmanaged(_)
             | Refusal::NoCluster
             | Refusal::HasLeader
+            | Refusal::Silent(_)
             | Refusal::Behind(_),
         ) => None,
     }
@@ -697,7 +702,7 @@ pub(super) fn silent_seeds(situation: &Situation<'_>, code: Code) -> Option<Prob
     };
     Some(problem.with_fix(format!(
         "start the agents there; if they run, check that these are their gossip ports (7946 by \
-         default) and open for TCP and UDP, and {key}; `chronik-agent join {seed}` shows why that \
-         seed fails, such as another --cluster"
+         default) and open for TCP and UDP, and {key}; {} shows why that seed fails",
+        Suggestion::Join(&seed.to_string())
     )))
 }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use chronik_core::{membership::Membership, node::NodeId};
+use chronik_core::{membership::Membership, node::NodeId, suggestion::Suggestion};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
@@ -20,23 +20,17 @@ pub struct NodeArgument {
 }
 
 impl NodeArgument {
-    /// Uses the node's name, unless another member has it too, or a shell would not pass it on as it is.
+    /// Uses the node's name, unless another member has it too.
     pub(super) fn new(membership: &Membership, id: NodeId) -> Self {
         let name = membership.members.get(&id).map(|member| &member.name);
         let usable = name.filter(|name| {
             let members = membership.members.values();
-            let is_unique = members.filter(|member| member.name == **name).count() == 1;
-            is_unique && is_plain_word(name.as_str())
+            members.filter(|member| member.name == **name).count() == 1
         });
 
         let text = usable.map_or_else(|| id.to_string(), ToString::to_string);
         Self { id, text }
     }
-}
-
-fn is_plain_word(text: &str) -> bool {
-    let is_plain = |char: char| char.is_ascii_alphanumeric() || matches!(char, '-' | '_' | '.');
-    !text.starts_with('-') && text.chars().all(is_plain)
 }
 
 impl fmt::Display for NodeArgument {
@@ -48,11 +42,11 @@ impl fmt::Display for NodeArgument {
 impl fmt::Display for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Forget(node) => write!(f, "`chronik-agent forget {node}`"),
-            Self::ReplaceVoter(node) => write!(f, "`chronik-agent voters replace {node}`"),
-            Self::AddVoter(node) => write!(f, "`chronik-agent voters add {node}`"),
+            Self::Forget(node) => Suggestion::Forget(&node.text).fmt(f),
+            Self::ReplaceVoter(node) => Suggestion::ReplaceVoter(&node.text).fmt(f),
+            Self::AddVoter(node) => Suggestion::AddVoter(&node.text).fmt(f),
             Self::RenewVoters => f.write_str(
-                "`chronik-agent voters renew` on any one host, which keeps the cluster and its data",
+                "`chronik-agent voters renew` on any one host, which keeps the cluster and deletes no data",
             ),
         }
     }

@@ -9,6 +9,7 @@ use std::{
     ops::Range,
 };
 
+use chronik_core::suggestion::Suggestion;
 use minijinja::{
     Environment, Error, ErrorKind, UndefinedBehavior, Value,
     value::{Rest, Serde},
@@ -211,9 +212,8 @@ impl TemplateRenderer {
         if lacks_endpoint && self.decision == "bootstrap" {
             // The founders' endpoints are fixed when the bootstrap is agreed, so adding one needs an override.
             problem.push_str(&format!(
-                ", and then repeat the bootstrap with \
-                 `chronik-agent bootstrap override --founders {}`",
-                self.founders
+                ", and then repeat the bootstrap with {}",
+                Suggestion::Override(&self.founders)
             ));
         }
         TemplateError::Wrong {

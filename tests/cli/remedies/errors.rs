@@ -2,8 +2,15 @@
 //! problem for real, runs the command from the message, and checks that the problem is resolved. A message without a
 //! row in the table fails the check.
 
-use std::{collections::BTreeSet, fs, path::Path, time::Duration};
+use std::{
+    collections::BTreeSet,
+    fs,
+    path::Path,
+    process::{Command, Stdio},
+    time::Duration,
+};
 
+use chronik_core::suggestion::Suggestion;
 use serde_json::{Value, json};
 
 use super::CHECK_FLAGS;
@@ -81,16 +88,12 @@ fn coverage_table() -> Vec<(&'static str, MessageCoverage)> {
             Informational,
         ),
         (
-            "if they have no data, as in a warm pool, run",
+            "Suggestion::Vouch(&addrs)",
             Test("wait_for_older_instances_ends_with_each_of_its_fixes"),
         ),
         (
             "otherwise run `chronik-agent leave --for-good` on",
             Test("vote_of_a_host_that_leaves_for_good_passes_on_without_any_flag"),
-        ),
-        (
-            "`chronik-agent voters replace {node}`",
-            Test("voter_failed_ends_with_a_new_host_and_the_printed_command"),
         ),
         ("{obstacle}: see `chronik-agent discovery`", Informational),
         (
@@ -113,24 +116,12 @@ fn coverage_table() -> Vec<(&'static str, MessageCoverage)> {
             Informational,
         ),
         (
-            "`chronik-agent bootstrap override --founders {}`: {error}",
-            Test("root_adds_the_endpoints_that_the_servers_user_may_not"),
-        ),
-        (
-            "`chronik-agent bootstrap override --founders {}`; without a gossip key",
-            Test("servers_that_are_added_later_bootstrap_as_status_says"),
-        ),
-        (
             "`chronik-agent bootstrap reset --i-will-lose-data` on this host; otherwise",
             Test("test_expired_voter_without_a_key_waits_until_it_is_reset"),
         ),
         (
             "to keep the former voters instead, run",
             Test("test_pending_recovery_is_cancelled"),
-        ),
-        (
-            "their addresses have been reused, run",
-            Test("test_recovery_beside_neighbours_needs_force"),
         ),
         ("is generated from the same definitions as", Informational),
         ("a majority of the voters must agree", Informational),
@@ -143,22 +134,10 @@ fn coverage_table() -> Vec<(&'static str, MessageCoverage)> {
             "is alive: run `chronik-agent leave` on it first",
             succeeded(),
         ),
-        (
-            "an earlier replacement is unfinished",
-            Test("test_interrupted_replacement_is_finished_by_hand"),
-        ),
-        (
-            "`chronik-agent voters add {node}`",
-            Test("test_interrupted_replacement_is_finished_by_hand"),
-        ),
         ("the voters have not changed, because", succeeded()),
         (
             "run `chronik-agent config reload` to reload",
             Test("invalid_config_file_changes_nothing"),
-        ),
-        (
-            "which cannot become the only voter",
-            Test("test_cluster_is_restored_from_a_spare"),
         ),
         (
             "run `chronik-agent clone detach`",
@@ -181,16 +160,8 @@ fn coverage_table() -> Vec<(&'static str, MessageCoverage)> {
             Test("test_one_command_recovers_from_a_spare_and_the_old_majority_stays_down"),
         ),
         (
-            "run `chronik-agent backup restore{flag}`",
-            Test("test_orderly_shutdown_under_writes_loses_nothing"),
-        ),
-        (
             "run `chronik-agent backup now`",
             Test("test_full_store_is_reported_and_keeps_its_backups"),
-        ),
-        (
-            "to undo this restore",
-            Test("test_garbage_stops_nothing_and_a_plain_snapshot_can_be_undone"),
         ),
         (
             "`chronik-agent backup reinstate`",
@@ -216,20 +187,12 @@ fn coverage_table() -> Vec<(&'static str, MessageCoverage)> {
             Test("test_debians_etcd_data_blocks_a_bootstrap_but_not_a_join"),
         ),
         (
-            "or accept the loss with",
-            Test("test_nats_server_that_was_removed_unawares_keeps_its_files"),
-        ),
-        (
             "when the work is done, run",
             Test("test_fleet_lock_is_held_until_its_owner_releases_it"),
         ),
         (
             "if that client is gone, run",
             Test("test_fleet_lock_is_held_until_its_owner_releases_it"),
-        ),
-        (
-            "continue without it",
-            Test("test_host_that_does_not_come_back_stops_the_rollout"),
         ),
         (
             "to end it sooner, run",
@@ -282,24 +245,12 @@ fn coverage_table() -> Vec<(&'static str, MessageCoverage)> {
         ("is not an active cluster on this agent", known_ids()),
         ("{0} is not a server or seed address that", known_ids()),
         (
-            "still counts towards the bootstrap quorum",
-            Test("suggested_commands_forget_member"),
-        ),
-        (
             "{0} is alive: stop its agent first",
             Test("suggested_commands_forget_member"),
         ),
         (
             "{0} is this agent, which is running",
             Test("suggested_commands_forget_member"),
-        ),
-        (
-            "override with `chronik-agent bootstrap reset --cluster {id}`",
-            Test("refused_override_has_no_effect_and_can_be_cancelled"),
-        ),
-        (
-            ", and then repeat the bootstrap with",
-            Test("command_suggested_by_exec_adds_missing_endpoint"),
         ),
         (
             "an older copy would undo bootstrap votes",
@@ -342,7 +293,6 @@ fn coverage_table() -> Vec<(&'static str, MessageCoverage)> {
         ("Run `chronik-agent status` for the fix", Informational),
         ("which says whether the data must stay", Informational),
         ("keep this copy while {voter} is a voter", Informational),
-        ("start {voter}, or replace it with", replaced()),
         (
             "on another voter's host, which says how {me} is replaced",
             Test("test_advice_has_its_consent_flag_from_the_start"),
@@ -351,41 +301,15 @@ fn coverage_table() -> Vec<(&'static str, MessageCoverage)> {
             "`chronik-agent voters recover` on the host with the newest data",
             recovered(),
         ),
-        (
-            "replace that member with `chronik-agent voters replace {member}`",
-            replaced(),
-        ),
         ("several agents are called {node:?}", added()),
         ("no agent or member is called {node:?}", added()),
-        (
-            "admit this server with `chronik-agent voters add NODE`",
-            added(),
-        ),
-        ("then run `chronik-agent voters add NODE`", added()),
-        (
-            "run `chronik-agent voters add {name}`; writes pause",
-            added(),
-        ),
-        (
-            "run `chronik-agent voters add NODE`, and start the server immediately",
-            added(),
-        ),
-        (
-            "without a gossip key no server is admitted automatically, so run `chronik-agent voters add {name}`",
-            added(),
-        ),
         ("the name is too long for a node name", added()),
         (
             "start it through `chronik-agent exec`, or send its data status with PUT /v1/server before",
             added(),
         ),
-        (
-            "or remove it with `chronik-agent voters remove {member}`",
-            judged(),
-        ),
         ("no agent {0} is known here", judged()),
         ("is not in the cluster's member list: see", judged()),
-        ("so it cannot be replaced: remove it with", judged()),
         ("any change already started continues", Informational),
         (
             "\"run `chronik-agent bootstrap` and follow its advice\"",
@@ -480,38 +404,13 @@ fn coverage_table() -> Vec<(&'static str, MessageCoverage)> {
             Informational,
         ),
         (
-            "`chronik-agent voters replace {member} --i-will-lose-data` on a running voter",
-            Test("test_double_replacement_keeps_the_node_id"),
-        ),
-        (
             "the key change did not finish within {} s: check with",
             Informational,
-        ),
-        (
-            "run `chronik-agent voters replace {voter}` on {host}",
-            Test("test_suggested_commands_repair_the_cluster"),
-        ),
-        (
-            "`chronik-agent voters recover --keep {name} --i-will-lose-data`",
-            recovered(),
-        ),
-        (
-            "`chronik-agent bootstrap override --founders {ids} --i-will-lose-data`",
-            Test("test_status_advice_restarts_a_stalled_bootstrap"),
         ),
         (
             "start it through `chronik-agent exec` on {hosts}",
             Test("tutorial_output_matches_page"),
         ),
-        (
-            "`chronik-agent bootstrap resolve --keep {id}`",
-            Test("status_names_both_clusters_of_a_split_brain"),
-        ),
-        (
-            "`chronik-agent forget {node}`",
-            Test("member_failed_ends_with_the_printed_command_despite_a_namesake"),
-        ),
-        ("`chronik-agent join {seed}` shows why", Informational),
         (
             "so run `chronik-agent status` and follow its advice",
             Informational,
@@ -525,10 +424,6 @@ fn coverage_table() -> Vec<(&'static str, MessageCoverage)> {
             Test("test_advice_waits_for_the_copy_and_outlasts_the_agents"),
         ),
         (
-            "`chronik-agent maintenance acquire{consent}`",
-            Test("test_double_tolerance_follows_the_in_sync_replicas"),
-        ),
-        (
             "may now depend on its server",
             Test("test_fleet_lock_drains_first_and_is_checked_again_when_repeated"),
         ),
@@ -537,6 +432,71 @@ fn coverage_table() -> Vec<(&'static str, MessageCoverage)> {
             Test("test_failed_update_cancels_the_queued_commands"),
         ),
         ("{journal}, and run `chronik-agent --check", Informational),
+        ("Suggestion::AddVoter", added()),
+        ("Suggestion::RemoveVoter", judged()),
+        ("Suggestion::ReplaceVoter", replaced()),
+        ("Suggestion::Recover", recovered()),
+        (
+            "Suggestion::Forget",
+            Test("member_failed_ends_with_the_printed_command_despite_a_namesake"),
+        ),
+        ("Suggestion::Join", Informational),
+        (
+            "Suggestion::ReleaseTurn",
+            Test("test_host_that_does_not_come_back_stops_the_rollout"),
+        ),
+        (
+            "Suggestion::AcquireTurn",
+            Test("test_double_tolerance_follows_the_in_sync_replicas"),
+        ),
+        (
+            "Suggestion::Restart",
+            Test("test_advice_waits_for_the_copy_and_outlasts_the_agents"),
+        ),
+        (
+            "Suggestion::Restore(",
+            Test("test_garbage_stops_nothing_and_a_plain_snapshot_can_be_undone"),
+        ),
+        (
+            "Suggestion::RestoreOver",
+            Test("test_orderly_shutdown_under_writes_loses_nothing"),
+        ),
+        (
+            "Suggestion::Adopt",
+            Test("test_cluster_is_restored_from_a_spare"),
+        ),
+        (
+            "Suggestion::Override",
+            Test("test_status_advice_restarts_a_stalled_bootstrap"),
+        ),
+        (
+            "Suggestion::Reset",
+            Test("refused_override_has_no_effect_and_can_be_cancelled"),
+        ),
+        (
+            "Suggestion::Resolve",
+            Test("status_names_both_clusters_of_a_split_brain"),
+        ),
+        (
+            "Suggestion::Vouch",
+            Test("suggested_commands_forget_member"),
+        ),
+        (
+            "`chronik-agent {verb}{rest}`",
+            Test("suggested_commands_pass_a_shell_and_the_command_line"),
+        ),
+        (
+            "restart the server through `exec`, and run",
+            Test("test_double_tolerance_follows_the_in_sync_replicas"),
+        ),
+        (
+            " --force`",
+            Test("test_recovery_beside_neighbours_needs_force"),
+        ),
+        (
+            "unless a restart is under way, run",
+            Test("service_that_is_drained_everywhere_degrades_the_cluster"),
+        ),
     ]
 }
 
@@ -617,7 +577,8 @@ fn product_source_lines() -> Vec<(String, String)> {
 fn every_message_naming_a_command_has_table_row_and_test() {
     let table = coverage_table();
     let mut messages = product_source_lines();
-    messages.retain(|(_path, line)| line.contains("`chronik-agent "));
+    messages
+        .retain(|(_path, line)| line.contains("`chronik-agent ") || line.contains("Suggestion::"));
 
     let mut without_row = Vec::new();
     for (path, line) in &messages {
@@ -638,6 +599,68 @@ fn every_message_naming_a_command_has_table_row_and_test() {
 
         if let MessageCoverage::Test(name) = coverage {
             assert!(existing_tests.contains(name), "{fragment}: no test {name}");
+        }
+    }
+}
+
+/// A name from another host may contain anything, so only `Suggestion` puts a value into a command.
+#[test]
+fn no_message_formats_a_command_itself() {
+    let mut found = Vec::new();
+    for (path, line) in product_source_lines() {
+        let mut commands = line.split("`chronik-agent ").skip(1);
+        let is_variable = |name: &str| !name.starts_with(char::is_uppercase);
+        let has_value = commands.any(|rest| {
+            let command = rest.split('`').next().unwrap();
+            command.split('{').skip(1).any(is_variable)
+        });
+        if has_value && !path.ends_with("core/suggestion.rs") {
+            found.push(format!("{path}: {line}"));
+        }
+    }
+    assert!(
+        found.is_empty(),
+        "use a Suggestion in:\n{}",
+        found.join("\n")
+    );
+}
+
+/// The agent knows none of the names, so the commands change nothing.
+#[test]
+fn suggested_commands_pass_a_shell_and_the_command_line() {
+    use Suggestion::{AddVoter, Forget, Recover, ReleaseTurn, RemoveVoter, ReplaceVoter};
+
+    let agent = AgentProcess::start(&[]);
+    for name in ["db 3", "-h", "it's", "$(exit 9);a,b", "*"] {
+        let mut commands = Vec::new();
+        for command in [
+            AddVoter(name),
+            RemoveVoter(name),
+            ReplaceVoter(name),
+            Recover(name),
+        ] {
+            commands.push(command.accepting_loss().to_string());
+        }
+        commands.extend([Forget(name).to_string(), ReleaseTurn(name).to_string()]);
+
+        for command in commands {
+            let script = command
+                .trim_matches('`')
+                .replace("chronik-agent", "printf '%s\\n'");
+            let printed = Command::new("sh").args(["-c", &script]).output().unwrap();
+            let printed = String::from_utf8(printed.stdout).unwrap();
+            let has_name = |word: &str| word == name || word.ends_with(&format!("={name}"));
+            assert!(printed.lines().any(has_name), "{command}: {printed}");
+
+            let ended = agent_command()
+                .env("CHRONIK_AGENT_HTTP", agent.http.to_string())
+                .args(printed.lines())
+                .stdin(Stdio::null())
+                .output()
+                .unwrap();
+            let is_help = String::from_utf8_lossy(&ended.stdout).contains("Usage:");
+            let is_refused = ended.status.code() == Some(EXIT_USAGE);
+            assert!(!is_help && !is_refused, "{command}: {ended:?}");
         }
     }
 }

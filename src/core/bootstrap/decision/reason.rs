@@ -20,6 +20,7 @@ use crate::{
         paxos::ballot::Ballot,
     },
     node::{EndpointName, NodeId, NodeName},
+    suggestion::Suggestion,
 };
 
 reasons! {
@@ -103,7 +104,8 @@ reasons! {
         "cluster {cluster_id} lists this host as an initial member, but this host never agreed to that and expects \
          different initial members",
         "set --bootstrap-expect or --founders here to match that cluster's other initial members; if that cluster is \
-         not in use, run `chronik-agent bootstrap reset --cluster {cluster_id}`";
+         not in use, run {command}",
+        command = Suggestion::Reset(&cluster_id.to_string());
 
     /// So many of the known servers cannot vote here that they could bootstrap a second cluster.
     TooManyServers {
@@ -278,7 +280,8 @@ reasons! {
     } = "claim_unconfirmed",
         "{by} announced that cluster {cluster_id} exists, but no node that announced it is alive to confirm that",
         "start one of them; if they are permanently gone, forget each with `chronik-agent forget NODE`, by name or \
-         id, or abandon the cluster with `chronik-agent bootstrap reset --cluster {cluster_id}`";
+         id, or abandon the cluster with {command}",
+        command = Suggestion::Reset(&cluster_id.to_string());
 
     /// The local server claims to belong to, or holds data of, a different cluster from this agent's.
     ServerDisagrees {
@@ -327,7 +330,8 @@ reasons! {
         voter: String,
     } = "voter_to_replace",
         "voter {voter} is gone and not replaced yet",
-        "start {voter} with its data, or replace it now with `chronik-agent voters replace {voter}`";
+        "start {voter} with its data, or replace it now with {command}",
+        command = Suggestion::ReplaceVoter(voter);
 
     /// A joining server must wait because a voter is down.
     VoterDown {
@@ -335,7 +339,8 @@ reasons! {
         voter: String,
     } = "voter_down",
         "voter {voter} is down, and no voters are added until it is back or replaced",
-        "start {voter}, or replace it now with `chronik-agent voters replace {voter}`";
+        "start {voter}, or replace it now with {command}",
+        command = Suggestion::ReplaceVoter(voter);
 
     /// The cluster already has the configured number of voters.
     EnoughVoters {
@@ -442,7 +447,8 @@ reasons! {
         others: Founders,
     } = "override_pending",
         "the override to bootstrap cluster {cluster_id} waits for other initial members: {missing}",
-        "fix those members, or continue without them with `chronik-agent bootstrap override --founders {others}`";
+        "fix those members, or continue without them with {command}",
+        command = Suggestion::Override(&others.to_string());
 
     /// The local server's decision is withheld until it has been written to disk.
     Saving = "saving",

@@ -21,6 +21,7 @@ use crate::{
         storage::start_history::EmptyServerClass,
     },
     node::NodeId,
+    suggestion::Suggestion,
 };
 
 /// Returns `decision`, which was made as if the initial members were still the voters, for the current voters.
@@ -151,11 +152,11 @@ fn override_reason(inputs: &DecisionInputs, cluster: &Cluster, voters: &[Voter])
     }
 
     let remedy = match candidates.get(..size) {
-        Some(founders) => format!(
-            "run `chronik-agent bootstrap override --founders {}`; without a gossip key, run it \
-             on each of those hosts",
-            Vec::from_iter(founders.iter().map(ToString::to_string)).join(",")
-        ),
+        Some(founders) => {
+            let ids = Vec::from_iter(founders.iter().map(ToString::to_string)).join(",");
+            let command = Suggestion::Override(&ids);
+            format!("run {command}; without a gossip key, run it on each of those hosts")
+        }
         None => format!("add the server to {size} hosts, and check the status again"),
     };
     WaitCause::FOUNDERS_REPLACED.reason("", &remedy)

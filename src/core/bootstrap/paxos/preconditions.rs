@@ -19,6 +19,7 @@ use crate::{
         storage::{distrust_reasons::UntrustedRecord, record::BootstrapRecord},
     },
     node::{NodeId, Role},
+    suggestion::Suggestion,
 };
 
 /// Number of addresses in a suggested command. It covers only instances that the message names.
@@ -374,8 +375,9 @@ fn check_seeds(inputs: &DecisionInputs, now: Instant, reasons: &mut Vec<Reason>)
         let remedy = format!(
             "start those that are stopped, and open the gossip port between these hosts, for TCP and \
              UDP; if they belong to another deployment, as in another VPC, give this one another tag; \
-             if they have no data, as in a warm pool, run `chronik-agent bootstrap vouch --gone \
-             {addrs}` (on every waiting agent if there is no gossip key)"
+             if they have no data, as in a warm pool, run {} (on every waiting agent if there is no \
+             gossip key)",
+            Suggestion::Vouch(&addrs)
         );
         let names = older
             .iter()

@@ -74,9 +74,12 @@ impl Quarantine {
             );
         }
         remedy.push_str("to join the cluster at this agent's seeds without this data, ");
-        // `clone rejoin` relies on `exec` to move the data.
-        let only_polls = self.search.may_have_data(config) && !self.search.has_known_server(config);
-        remedy.push_str(if only_polls {
+        // `clone rejoin` relies on `exec` to move the data, and only a driver shows that the server runs through it.
+        let has_driver = config
+            .server
+            .as_ref()
+            .is_some_and(|server| !server.is_api());
+        remedy.push_str(if self.search.may_have_data(config) && !has_driver {
             "stop the agent and the server, and move --state-dir and the server's data aside"
         } else {
             "run `chronik-agent clone rejoin`"

@@ -137,7 +137,7 @@ impl Search {
     }
 
     /// Returns true if this agent has a driver, or any server of the recorded cluster has reported a start or data.
-    pub(super) fn has_known_server(&self, config: &Config) -> bool {
+    fn has_known_server(&self, config: &Config) -> bool {
         let stored = &self.node.bootstrap;
         let has_begun = stored.notes.as_ref().is_some_and(|history| history.begun);
         let mut reports = stored.replicated_state.reports.values();

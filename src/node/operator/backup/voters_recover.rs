@@ -5,6 +5,7 @@ use chronik_core::{
     bootstrap::{ClusterId, Decision},
     membership::{ReservedTag, former_id},
     node::NodeName,
+    suggestion::Suggestion,
 };
 use chronik_rules::{
     disaster_recovery::{HostReport, Request, ServerState},
@@ -182,6 +183,14 @@ fn describe_refusal(api: &Api, snapshot: &Snapshot, refusal: Refusal<'_>) -> Str
         Refusal::NoCluster => String::from(
             "this agent knows no cluster that has formed: see `chronik-agent bootstrap`",
         ),
+        Refusal::Silent(host) => format!(
+            "{}: retry then",
+            survivors::describe_silence(host.name.as_str())
+        ),
+        Refusal::HasLeader if !snapshot.quorum.has_quorum() => String::from(
+            "most voters are down, but the local server still names a leader: retry in a few \
+             seconds, when it has noticed that",
+        ),
         Refusal::HasLeader => {
             let leader = seen.and_then(|seen| seen.leader.as_ref()?.name.as_ref());
             format!(
@@ -213,9 +222,9 @@ fn describe_refusal(api: &Api, snapshot: &Snapshot, refusal: Refusal<'_>) -> Str
             )
         }
         Refusal::Behind(best) => format!(
-            "{0} has newer data: run the command there with --keep {0}, or stop its agent to give \
-             that copy up",
-            best.name
+            "{} has newer data: run {} there, or stop its agent to give that copy up",
+            best.name,
+            Suggestion::Recover(best.name.as_str()).accepting_loss()
         ),
         Refusal::Running { other, .. } => format!(
             "the agent of {} is alive and its server may still be running: stop that server \
@@ -252,7 +261,7 @@ fn check_not_learner(
     Err(format!(
         "this server is a learner, which cannot become the only voter: keep a voter instead. If \
          every voter is lost permanently, stop all servers. For this one, {restore}. Start it \
-         through `exec`, run `chronik-agent bootstrap adopt --voter {me}`, and start the others \
-         with their data moved aside"
+         through `exec`, run {}, and start the others with their data moved aside",
+        Suggestion::Adopt(&me.to_string())
     ))
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chronik_backup::{backup_state::RecoveryPlan, source::OpenedSource};
-use chronik_core::{bootstrap::ClusterId, escape::shown};
+use chronik_core::{bootstrap::ClusterId, escape::shown, suggestion::Suggestion};
 use chronik_node::api::{
     backup::{BackupEntry, BackupList, LastRecovery, RestoreRequest},
     status::ClusterStatus,
@@ -462,11 +462,8 @@ fn report_recovery(
     };
     if let Some(id) = undo_backup {
         let id = shown(id);
-        writeln!(
-            output.err,
-            "to undo this restore, run \
-             `chronik-agent backup restore {id} --i-will-lose-data`{caveat}"
-        )?;
+        let command = Suggestion::Restore(&id).accepting_loss();
+        writeln!(output.err, "to undo this restore, run {command}{caveat}")?;
     }
 
     let used_other_copy =

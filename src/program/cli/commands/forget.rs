@@ -1,6 +1,6 @@
 //! Implements `forget`, which removes a failed or left member from the agents' member lists.
 
-use chronik_core::node::NodeId;
+use chronik_core::{node::NodeId, suggestion::Suggestion};
 use chronik_node::api;
 use clap::Args;
 
@@ -67,8 +67,8 @@ pub(crate) async fn run(args: ForgetArgs, output: &mut Output<'_>) -> Result<Out
             writeln!(
                 output.err,
                 "The node may have voted in the bootstrap, so it still counts \
-                 towards the bootstrap quorum until you declare it permanently gone: \
-                 `chronik-agent bootstrap vouch --gone {id}`"
+                 towards the bootstrap quorum until you declare it permanently gone: {}",
+                Suggestion::Vouch(&id.to_string())
             )?;
         }
     }

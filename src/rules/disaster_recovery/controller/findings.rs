@@ -6,6 +6,7 @@ use chronik_core::{
     bootstrap::{ClusterId, Reason, WaitCause},
     escape::shown,
     node::NodeId,
+    suggestion::Suggestion,
 };
 
 use super::{encoding, messages::ControllerState, records::Records, view::View};
@@ -111,12 +112,11 @@ pub(super) fn other_deployment(records: &Records, view: &View<'_>) -> Option<Clu
 pub(super) fn restore_command(records: &Records, view: &View<'_>) -> String {
     let evidence = records.evidence(view);
     let needs_name = !evidence.is_copy && ownership::check_own(&evidence).is_err();
-    let flag = if needs_name {
-        format!(" --replace {}", evidence.record.cluster_id)
-    } else {
-        String::new()
-    };
-    format!("run `chronik-agent backup restore{flag}`")
+    if !needs_name {
+        return "run `chronik-agent backup restore`".to_owned();
+    }
+    let cluster = evidence.record.cluster_id.to_string();
+    format!("run {}", Suggestion::RestoreOver(&cluster))
 }
 
 /// Describes why the local server is held back, with the fix. `error` is the one in this host's report, `restore` is

@@ -12,12 +12,12 @@ pub struct ReasonEntry {
 }
 
 /// Generates the `Reason` enum with its codes and texts, from one row per reason:
-/// `Variant { fields } = "code", "sentence", "remedy";`.
+/// `Variant { fields } = "code", "sentence", "remedy";`. A remedy may be followed by `command = …`, which it then shows.
 macro_rules! reasons {
     ($(
         $(#[$doc:meta])*
         $variant:ident $({ $( $(#[$field_doc:meta])* $field:ident: $type:ty, )* })?
-            = $code:literal, $sentence:literal, $remedy:literal;
+            = $code:literal, $sentence:literal, $remedy:literal $(, $name:ident = $command:expr)?;
     )*) => {
         /// A reason why the server must wait or an operator must act. [`Reason::code`] is for programs; the `Display`
         /// text is for people.
@@ -51,7 +51,7 @@ macro_rules! reasons {
             #[expect(unused_variables, reason = "not every remedy uses every field")]
             pub fn remedy(&self) -> String {
                 match self {
-                    $( Self::$variant { $($($field,)*)? } => format!($remedy), )*
+                    $( Self::$variant { $($($field,)*)? } => format!($remedy $(, $name = $command)?), )*
                 }
             }
         }

@@ -24,7 +24,7 @@ impl WaitCause {
         sentence: "incompatible agent at {}, which counts as down here",
         ..Self::INCOMPATIBLE_PEER
     };
-    pub(crate) const FOREIGN_SEED: Self = Self {
+    pub const FOREIGN_SEED: Self = Self {
         code: "foreign_seed",
         degrades: false,
         sentence: "the agents at these seeds belong to another cluster, and clusters never merge: {}",

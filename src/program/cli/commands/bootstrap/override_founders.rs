@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use chronik_core::{bootstrap::ClusterId, node::NodeId};
+use chronik_core::{bootstrap::ClusterId, node::NodeId, suggestion::Suggestion};
 use chronik_node::api::{
     self,
     bootstrap::{BootstrapResponse, OverrideRequest, OverrideResponse},
@@ -182,7 +182,8 @@ fn report_override_result(
         output.err,
         "cluster {id} will be bootstrapped once these initial members accept it too; \
          until then, the others wait: check their agents, or cancel the override \
-         with `chronik-agent bootstrap reset --cluster {id}`"
+         with {}",
+        Suggestion::Reset(&id.to_string())
     )?;
     let is_refused = response.missing.iter().any(|missing| missing.why.is_some());
     Ok(if is_refused {
