@@ -17,6 +17,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} reports that the cluster does not accept writes"
           description: "`chronik-agent status` shows the cause, such as a missing leader or a full database, and the fix."
+      - alert: ChronikAgentNoCopy
+        expr: chronik_agent_problems{code="no_copy"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} reports that no server has the cluster's data"
+          description: "`chronik-agent status` says where a copy may be left."
       - alert: ChronikAgentConflict
         expr: chronik_agent_conflict == 1
         for: 1m
@@ -81,7 +88,7 @@ groups:
           summary: "The {{ $labels.certificate }} certificate on {{ $labels.instance }} expires at {{ $value | humanizeTimestamp }}"
           description: "A server cannot reconnect with an expired certificate. `chronik-agent status` names it and the fix."
       - alert: ChronikAgentServerWaits
-        expr: chronik_agent_bootstrap_decision{decision="wait"} == 1
+        expr: chronik_agent_bootstrap_decision{decision="wait"} == 1 unless on(instance) chronik_agent_bootstrap_reason{code=~"expect_not_set|observer"} == 1
         for: 10m
         labels: {severity: warning}
         annotations:

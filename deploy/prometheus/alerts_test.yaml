@@ -134,3 +134,14 @@ tests:
       - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
         eval_time: 22m
         exp_samples: []
+  - interval: 1m
+    input_series:
+      # Instance a only provides discovery. The servers of instance b have lost all data.
+      - {series: 'chronik_agent_bootstrap_decision{decision="wait", instance="a"}', values: "1x20"}
+      - {series: 'chronik_agent_bootstrap_reason{code="expect_not_set", instance="a"}', values: "1x20"}
+      - {series: 'chronik_agent_problems{code="no_copy", instance="b"}', values: "1x20"}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="ChronikAgentNoCopy", instance="b"}', value: 1}

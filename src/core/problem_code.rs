@@ -31,6 +31,28 @@ macro_rules! codes {
     };
 }
 
+impl Code {
+    /// Returns true for a problem with what a host offers to clients, or tells them through a handler.
+    pub fn concerns_only_clients(&self) -> bool {
+        matches!(
+            self,
+            Self::EndpointFailing
+                | Self::EndpointLoopback
+                | Self::EndpointUnavailable
+                | Self::HandlerFailing
+                | Self::HostDraining
+        )
+    }
+
+    /// Returns true for a problem with the backups.
+    pub fn concerns_only_backups(&self) -> bool {
+        matches!(
+            self,
+            Self::BackupConflict | Self::BackupFailed | Self::BackupOverdue
+        )
+    }
+}
+
 codes! {
     AddressChanged = "address_changed", "Too many voters have new addresses for etcd to update its member list",
         "[Restore the addresses, or rebuild the cluster](../servers/etcd.md#changing-addresses)";
@@ -58,8 +80,8 @@ codes! {
         "Renew it";
     ConfigRejected = "config_rejected", "The last reload of the configuration failed",
         "Run `config reload` to see the error";
-    StateUnsaved = "state_unsaved", "The agent cannot store a fact that guards the server's data",
-        "Free space in `--state-dir`, or repair its disk";
+    StateUnsaved = "state_unsaved", "The agent cannot store a fact that guards the server's data, or its state was deleted",
+        "Free space in `--state-dir`, repair its disk, or put it back";
     CopiesMissing = "copies_missing", "The server in a seat has not reported data, or fails its endpoint check",
         "Start it, and have it [report its data](../how-to/own-server.md) once it has a copy";
     CrashLoop = "crash_loop", "A server exits after each start",
@@ -96,6 +118,8 @@ codes! {
         "Free space, or grow the volume";
     DuplicateAddress = "duplicate_address", "Another live agent advertises this agent's address",
         "Give each host its own `--advertise`, and restart its agent";
+    HandlerFailing = "handler_failing", "The last run of an event handler has failed",
+        "Correct the handler; its error is in the agent's log";
     HostDraining = "host_draining", "Some hosts are draining, so clients are not sent there",
         "None; `drain --cancel` puts a host back in service";
     HostExpectsCluster = "host_expects_cluster", "Most hosts use only discovery, but some wait for a cluster, so `/v1/servers` and `servers-changed` have no list",
@@ -104,7 +128,9 @@ codes! {
         "Correct its tags or labels, or its `--retry-join`";
     EndpointFailing = "endpoint_failing", "An endpoint fails its `--endpoint-check` on some hosts, so clients are not sent there",
         "Start its service, or correct `--endpoint` or `--endpoint-check`";
-    EndpointUnavailable = "endpoint_unavailable", "No host offers an endpoint, because all of its hosts are down or out of reach",
+    EndpointLoopback = "endpoint_loopback", "An endpoint has a loopback address, which clients on other hosts cannot use",
+        "Give `--endpoint` only a port, or an address that the clients reach";
+    EndpointUnavailable = "endpoint_unavailable", "No host offers an endpoint, because all of its hosts are drained, down or out of reach",
         "Bring one back, or `forget` those that are permanently gone";
     Fault = "fault", "An agent cannot read or write its state",
         "Repair its state directory";

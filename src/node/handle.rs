@@ -316,6 +316,11 @@ impl Handle {
         }
     }
 
+    /// Tells the status whether the handler `id` is failing. If it is, `shown` is its value of `--on`.
+    pub(crate) fn set_handler_failing(&self, id: &str, shown: Option<String>) {
+        self.operator.set_handler_failing(id, shown);
+    }
+
     /// Returns the change index of the planners' verdict.
     pub(crate) fn verdict_index(&self) -> u64 {
         self.operator.verdict_index()

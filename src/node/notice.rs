@@ -220,7 +220,7 @@ pub(crate) const DATACENTER_RECOVERED: EventTemplate = row(
 )
 .with_cause("datacenter_recovered");
 /// Suggested fix when agents are down.
-const START_AGENTS_FIX: &str = "start the agent on {hosts}, and start the server there";
+const START_AGENTS_FIX: &str = "start or restart the agent on {hosts}, and start the server there";
 /// Suggested fix when servers are unresponsive but their agents are alive.
 const START_SERVERS_FIX: &str =
     "start the server on {hosts}, or restart it if it is already running";

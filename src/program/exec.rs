@@ -190,6 +190,11 @@ async fn wait_for_launch(args: &ExecArgs, output: &mut Output<'_>) -> Result<End
         }
     };
 
+    // The launcher reports its start itself. Any report ends the error of an earlier `exec`.
+    if dir.is_none() && args.what.decides() && matches!(end, Ok(End::Start(..))) {
+        disk_report::send_pending_start(&client).await;
+    }
+
     match end {
         // Transient errors are retried until `--timeout` expires.
         Err(CliError::Client(error)) if error.is_transient() => {

@@ -244,7 +244,8 @@ def test_full_store_is_reported_and_keeps_its_backups(new_store, kind):
         eventually(lambda: not store.unfinished())
         assert backups(host) == before
         put(cluster, "still writable")
-        eventually(lambda: host.health() == "healthy")
+        assert host.health() == "degraded"
+        host.check("chronik-agent health --for caught-up")
     assert back_up(host)["bytes"] > 2 * PART_BYTES
     eventually(lambda: "backup_failed" not in host.problems())
 
@@ -264,7 +265,8 @@ def test_unreachable_store_is_reported_and_does_not_affect_the_cluster(new_store
         cluster.wait_for_voters()
         put(cluster, "still writable")
         eventually(lambda: leader.metric("chronik_agent_backup_overdue") == 1)
-        eventually(lambda: leader.health() == "healthy")
+        assert leader.health() == "degraded"
+        eventually(lambda: leader.run("chronik-agent health --for caught-up").ok)
         assert leader.services["server"].starts == 1
     wait_for_backup_of_a_write(cluster, store)
     eventually(lambda: all(host.metric("chronik_agent_backup_store_up") == 1 for host in cluster.hosts))

@@ -1,5 +1,5 @@
 name: Prepare the runner
-description: Makes room for the AWS SDK's build, which needs 7 GB of memory, about all that a private repository's runner has.
+description: Makes room for the AWS SDK's build, which needs 8 GB of memory, about all that a private repository's runner has.
 runs:
   using: composite
   steps:

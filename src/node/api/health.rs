@@ -8,7 +8,7 @@ use chronik_servers::{LocalServerState, ServerFlag};
 
 use super::{
     bootstrap::{DecisionName, Server},
-    status::{ClusterStatus, Health, Progress, ServerStatus},
+    status::{ClusterStatus, Health, Progress, ServerStatus, StatusProblem},
     voters::Voters,
 };
 
@@ -161,11 +161,18 @@ impl HealthEvidence {
     }
 
     /// A server that has never run proves nothing, so the cluster and its spare must be healthy. A refresh to a broken
-    /// image therefore stops once the first new host is the spare.
+    /// image therefore stops once the first new host is the spare. A failing service, handler or backup does not stop it,
+    /// because the refresh may bring the correction.
     fn surplus_problems(&self) -> Vec<String> {
+        let stops_refresh = |problem: &&StatusProblem| {
+            let code = Code::named(&problem.code);
+            let is_unrelated = code.concerns_only_clients() || code.concerns_only_backups();
+            (problem.degrades && !is_unrelated) || code == Code::SpareNotReady
+        };
+
         let problems = self.status.problems.iter();
         problems
-            .filter(|problem| problem.degrades || problem.code == Code::SpareNotReady.as_str())
+            .filter(stops_refresh)
             .map(|problem| shown(&problem.message).into_owned())
             .collect()
     }

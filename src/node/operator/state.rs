@@ -59,6 +59,10 @@ impl OperatorState {
         self.launch.handle_poll(seen.answers, now);
     }
 
+    pub(crate) fn set_handler_failing(&self, id: &str, shown: Option<String>) {
+        self.status.set_handler_failing(id, shown);
+    }
+
     pub(crate) fn verdict_index(&self) -> u64 {
         self.repair.get().verdict.index
     }

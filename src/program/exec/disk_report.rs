@@ -29,8 +29,8 @@ pub(super) async fn send_exit(client: &Client, obstacle: Obstacle) {
     send_once(client, &report).await;
 }
 
-/// Reports that `exec` is about to stop the server and start it again, if the agent responds.
-pub(super) async fn send_restart(client: &Client) {
+/// Reports that `exec` is about to start or restart the server, if the agent responds.
+pub(super) async fn send_pending_start(client: &Client) {
     send_once(client, &DiskReport::default()).await;
 }
 

@@ -437,7 +437,7 @@ async fn await_objection(
 
         // Otherwise, `status` would ask for a start until the next `exec` has reported.
         if let Ok(client) = api.client() {
-            Box::pin(disk_report::send_restart(&client)).await;
+            Box::pin(disk_report::send_pending_start(&client)).await;
         }
         why
     };

@@ -291,8 +291,10 @@ impl Controller {
                 tracing::warn!(error, "this host cannot take backups");
             }
             self.state.backup_error = Some(error.clone());
+            self.state.has_only_expiry_failed = false;
         } else {
             self.state.backup_error = self.schedule.error().cloned();
+            self.state.has_only_expiry_failed = self.schedule.has_only_expiry_failed();
         }
 
         self.state.encoding = encoding.ok();

@@ -69,7 +69,7 @@ pub(super) fn missing_voter_advice(
         if !is_gone {
             text += &format!(", or bring back {}", voter.name);
         }
-        return vec![Advice::Text(text)];
+        return with_enlistment(facts, cluster, text);
     }
 
     let timeout = report
@@ -88,7 +88,7 @@ pub(super) fn missing_voter_advice(
     // The command is the next step only once a host waits, and the status then shows it.
     if waiting.is_empty() {
         let text = format!("{condition}, start a new host with the same --bootstrap-expect");
-        return vec![Advice::Text(text)];
+        return with_enlistment(facts, cluster, text);
     }
     let command = voter.id.and_then(|id| Command::replace_voter(facts, id));
     let mut advice = Vec::from_iter(command.map(|command| command.only_if(condition)));
@@ -101,6 +101,23 @@ pub(super) fn missing_voter_advice(
             "a waiting host takes its place by itself once its instance is terminated, or once no \
              provider has listed it for {}",
             describe_timeout(timeout)
+        )));
+    }
+    advice
+}
+
+/// Returns the advice to start a new host. If the host that started last lacks `--bootstrap-expect`, it may be that new
+/// host, and a second step says so.
+fn with_enlistment(facts: &Facts<'_>, cluster: &Cluster, new_host: String) -> Vec<Advice> {
+    let mut advice = vec![Advice::Text(new_host)];
+
+    let newest = succession::waiting_hosts(cluster, facts.membership).max_by_key(|host| host.epoch);
+    if let Some(host) = newest
+        && !succession::seeks_vote(host)
+    {
+        advice.push(Advice::Text(format!(
+            "if {} is that host, restart its agent with --bootstrap-expect {}",
+            host.name, facts.roster.list.target_size
         )));
     }
     advice
@@ -202,17 +219,16 @@ pub(super) fn vacancy(situation: &Situation<'_>) -> Option<Problem> {
         return Some(Problem::new(Code::BelowTarget, None, message).with_fix(fix));
     }
 
-    let advice = match waiting
+    let command = waiting
         .first()
-        .and_then(|host| Command::add_voter(facts, host.id))
-    {
-        Some(command) => command.only_if("if this persists"),
-        None => Advice::Text(
-            "start a new host like the others, or lower --bootstrap-expect on every voter"
-                .to_owned(),
-        ),
+        .and_then(|host| Command::add_voter(facts, host.id));
+    let advice = if let Some(command) = command {
+        vec![command.only_if("if this persists")]
+    } else {
+        let text = "start a new host like the others, or lower --bootstrap-expect on every voter";
+        with_enlistment(facts, cluster, text.to_owned())
     };
-    Some(Problem::new(Code::BelowTarget, None, message).with([advice]))
+    Some(Problem::new(Code::BelowTarget, None, message).with(advice))
 }
 
 /// Returns a note if some hosts could start a new list of voters without asking others that may hold a vote.

@@ -64,6 +64,7 @@ impl Condition {
                 | Code::CertificateExpiring
                 | Code::TlsFailing
                 | Code::TlsIncomplete
+                | Code::HandlerFailing
                 | Code::Other(_)
         )
     }
@@ -167,6 +168,7 @@ pub(super) fn own_condition(facts: &Facts<'_>) -> Option<Condition> {
         standalone(Code::TlsFailing),
         server_error(facts),
         slow_server(facts),
+        standalone(Code::HandlerFailing),
         standalone(Code::DiskNearlyFull),
         standalone(Code::NextStartFails),
         standalone(Code::CertificateExpiring),

@@ -13,7 +13,7 @@ use chronik_core::{
 };
 
 use super::{
-    advice::{Advice, Task, list, only_host, plural, sorted},
+    advice::{Advice, MAX_NAMES, Task, list, only_host, plural, sorted},
     command::Command,
     hosts::{HostHealth, HostState, Remark},
     problem::Problem,
@@ -98,10 +98,14 @@ pub(super) fn failed_members(situation: &Situation<'_>, listed: &[Problem]) -> O
     });
     failed.sort_by(|one, other| alphanumeric_sort::compare_str(&one.name, &other.name));
 
-    let first = failed.first()?;
-    let condition = format!("if {} is permanently gone", label(situation, first));
-    let forget = Command::forget(situation.facts, first.id?);
-    let forget = forget.map(|command| command.only_if(condition));
+    if failed.is_empty() {
+        return None;
+    }
+
+    let forget = failed.iter().take(MAX_NAMES).filter_map(|host| {
+        let condition = format!("if {} is permanently gone", label(situation, host));
+        Some(Command::forget(situation.facts, host.id?)?.only_if(condition))
+    });
 
     // The agent of a host that has a live namesake has probably been started already.
     let stopped = failed
@@ -335,7 +339,7 @@ fn names_of(situation: &Situation<'_>, is_wanted: impl Fn(&HostState) -> bool) -
 /// about a live host of the same name.
 fn is_listed(situation: &Situation<'_>, host: &HostState, listed: &[Problem]) -> bool {
     let is_named = listed.iter().any(|problem| {
-        let is_about_service = matches!(problem.code, Code::EndpointFailing | Code::HostDraining);
+        let is_about_service = problem.code.concerns_only_clients();
         problem.node.as_ref() == Some(&host.name) && !is_about_service
     });
     is_named && (host.has_vote() || !has_live_namesake(situation, host))

@@ -1,9 +1,11 @@
 //! Finds the problems of this host, and those that other hosts report about themselves.
 
 use chronik_core::{
-    bootstrap::{Attestation, Reason, WaitCause},
+    bootstrap::{Attestation, ClusterId, Reason, WaitCause},
     membership::Member,
+    node::Role,
     problem_code::Code,
+    suggestion::Suggestion,
 };
 
 use super::{
@@ -52,15 +54,21 @@ pub(super) fn local_problems(situation: &Situation<'_>, listed: &[Problem]) -> V
     problems.extend(repair_off_note(situation));
     problems.extend(gossip_key_notes(situation));
     if let Some(backups) = &facts.backups {
-        problems.extend(store_notes(backups.state));
+        problems.extend(store_problems(backups.state));
         problems.extend(cancellation_note(backups));
     }
 
     let standalone = facts.standalone.iter().filter(|problem| is_new(problem));
     for problem in standalone {
+        // Voters that have lost their quorum look like a few strays among the hosts without a vote.
+        if problem.code == Code::HostExpectsCluster && situation.phase == Phase::NoQuorum {
+            continue;
+        }
+
         let mut problem = problem.clone();
-        // A provider that finds nobody is the cause of the other problems of a lone agent.
-        problem.is_first = problem.code == Code::ProviderEmpty;
+        // A provider that finds nobody, or only another cluster, is the cause of the other problems of a lone agent.
+        let is_foreign = problem.code == Code::named(WaitCause::FOREIGN_SEED.code);
+        problem.is_first = problem.code == Code::ProviderEmpty || is_foreign;
         if problem.code == Code::HostExpectsCluster && situation.lacks_quorum() {
             problem = problem.leading();
         }
@@ -113,13 +121,13 @@ fn duplicate_address(situation: &Situation<'_>) -> Option<Problem> {
     Some(Problem::note(Code::DuplicateAddress, Some(&situation.own_name), message).with_fix(fix))
 }
 
-/// Returns the problems that the servers' agents announce about their own hosts, apart from those that are `listed`.
+/// Returns the problems that the agents announce about their own hosts, apart from those that are `listed`.
 /// While this agent's view is stale, it leaves out the other hosts, whose announcements may be outdated.
 pub(super) fn host_conditions(situation: &Situation<'_>, listed: &[Problem]) -> Vec<Problem> {
     let facts = situation.facts;
     let mut problems: Vec<Problem> = facts
         .membership
-        .active_servers()
+        .active()
         .filter(|agent| agent.id == facts.me || !facts.quorum.stale)
         .filter_map(|agent| host_condition(situation, agent, listed))
         .collect();
@@ -151,6 +159,12 @@ fn host_condition(
     }
 
     let condition = condition_of(situation.facts, agent)?;
+    // An observer's other conditions concern only itself.
+    let is_handler_failing = condition.code == Code::HandlerFailing;
+    if agent.role == Role::Observer && !is_handler_failing {
+        return None;
+    }
+
     let is_local = agent.id == situation.facts.me;
     let is_voter = situation
         .voters
@@ -173,7 +187,11 @@ fn host_condition(
     let mut problem = condition.describe(name, is_local);
     // Few conditions degrade the cluster by themselves, and the others are notes. One that keeps a voter's server from
     // running is already part of that voter's problem.
-    problem.degrades = if is_voter {
+    // The agents' own list still counts a voter whose server does not start, so that voter has no other problem.
+    let has_seat = is_voter && situation.facts.cluster_of_agents().is_some();
+    problem.degrades = if is_handler_failing || (has_seat && condition.needs_operator()) {
+        true
+    } else if is_voter {
         matches!(
             condition.code,
             Code::Fault | Code::LocalServer | Code::CertificateExpired
@@ -240,7 +258,7 @@ fn advice_for_reason(
     }
 
     if let Reason::TwoClusters { ours, rival, .. } = reason {
-        let keep = |id| format!("`chronik-agent bootstrap resolve --keep {id}`");
+        let keep = |id: &ClusterId| Suggestion::Resolve(&id.to_string()).to_string();
         return Some(Advice::Text(format!(
             "if both clusters are wanted, see \"Split brain\" in runbook.md; only if one is to be \
              abandoned, run either {} or {}",
@@ -436,28 +454,31 @@ fn gossip_key_notes(situation: &Situation<'_>) -> Vec<Problem> {
     notes
 }
 
-/// Returns the notes on the backup store. Its failures do not degrade the cluster, because rollouts wait for a healthy
-/// cluster, and the store must not hold them up.
-fn store_notes(store: &ControllerState) -> Vec<Problem> {
-    let mut notes = Vec::new();
+/// Returns the problems and notes on the backup store.
+fn store_problems(store: &ControllerState) -> Vec<Problem> {
+    let mut problems = Vec::new();
 
     let error = store.store_error.as_ref().or(store.backup_error.as_ref());
     if let Some(error) = error {
-        // With a working store, the error may concern only the deletion of old backups.
-        let message = if store.store_error.is_some() {
-            format!("backups are failing: {error}")
-        } else {
-            format!("backups need attention: {error}")
-        };
-        notes.push(Problem::note(Code::BackupFailed, None, message));
+        // A retention lock can refuse deletions for a long time, while every backup succeeds.
+        problems.push(
+            if store.store_error.is_none() && store.has_only_expiry_failed {
+                let message = format!("backups need attention: {error}");
+                Problem::note(Code::BackupFailed, None, message)
+            } else {
+                let message = format!("backups are failing: {error}");
+                Problem::new(Code::BackupFailed, None, message)
+            },
+        );
     }
 
     if store.is_overdue {
-        let mut note = Problem::note(Code::BackupOverdue, None, "recent writes have no backup");
+        let mut problem = Problem::new(Code::BackupOverdue, None, "recent writes have no backup");
         if error.is_none() {
-            note = note.with_fix("run `chronik-agent backup now` on the leader's host to see why");
+            problem =
+                problem.with_fix("run `chronik-agent backup now` on the leader's host to see why");
         }
-        notes.push(note);
+        problems.push(problem);
     }
 
     // If a recovery has replaced this host's cluster, the reason for that hold describes the conflict instead.
@@ -469,14 +490,14 @@ fn store_notes(store: &ControllerState) -> Vec<Problem> {
         );
         let fix = "if this host should join that cluster, correct its seeds and gossip key; \
                    otherwise give it its own --backup URL";
-        notes.push(Problem::note(Code::BackupConflict, None, message).with_fix(fix));
+        problems.push(Problem::new(Code::BackupConflict, None, message).with_fix(fix));
     }
 
     for (name, why) in &store.unprepared {
         let message = format!("{name} is not ready for a recovery: {why}");
-        notes.push(Problem::note(Code::RecoveryUnprepared, Some(name), message));
+        problems.push(Problem::note(Code::RecoveryUnprepared, Some(name), message));
     }
-    notes
+    problems
 }
 
 /// Says why the agents have recently given up a recovery.

@@ -2,14 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use chronik_core::{node::EndpointName, problem_code::Code};
+use chronik_core::{
+    node::{EndpointName, NodeId},
+    problem_code::Code,
+};
 
 use super::{
-    advice::{Advice, list, only_host, sorted},
+    advice::{Advice, MAX_NAMES, list, only_host, sorted},
+    command::Command,
     hosts::{HostState, Remark},
     problem::Problem,
-    services::{self, ServiceState},
-    situation::Situation,
+    services::ServiceState,
+    situation::{Phase, Situation},
 };
 
 /// The hosts that are expected to serve one endpoint.
@@ -19,8 +23,11 @@ struct EndpointHosts {
     failing: Vec<String>,
     /// The ways in which those checks fail, as far as their agents say.
     failures: BTreeSet<String>,
-    /// The hosts whose agents have failed or are out of reach, and whose services show no sign of life.
+    /// The hosts whose agents have failed, have left or are out of reach, and whose services show no sign of life.
     absent: Vec<String>,
+    /// Those among them that have left. The service may have been retired with them.
+    departed: Vec<NodeId>,
+    drained: Vec<String>,
 }
 
 /// Returns at most one problem for each endpoint, and one note for all draining hosts.
@@ -49,33 +56,40 @@ fn hosts_by_endpoint<'a>(
                         .failures
                         .extend(service.failure.map(|failure| failure.to_string()));
                 }
-                ServiceState::Unknown if !is_out_on_purpose(situation, host) => {
+                ServiceState::Unknown if !host.remarks.contains(&Remark::Replaced) => {
                     hosts.absent.push(host.name.clone());
+                    hosts
+                        .departed
+                        .extend(host.id.filter(|_id| host.has_departed()));
                 }
-                ServiceState::Unknown | ServiceState::Draining | ServiceState::Down => {}
+                ServiceState::Draining => hosts.drained.push(host.name.clone()),
+                ServiceState::Unknown | ServiceState::Down => {}
             }
         }
     }
     endpoints
 }
 
-fn is_out_on_purpose(situation: &Situation<'_>, host: &HostState) -> bool {
-    host.has_departed() || situation.member(host).is_some_and(services::is_draining)
-}
-
 /// An endpoint degrades the cluster only if no host offers it, because some host is out of service in every rollout.
-/// With servers, their own checks decide the health.
+/// Servers that have no quorum have a problem that explains it.
 fn endpoint_problem(
     situation: &Situation<'_>,
     endpoint: &EndpointName,
     hosts: EndpointHosts,
 ) -> Option<Problem> {
-    let is_outage = hosts.offered == 0 && situation.has_only_agents;
+    let is_outage =
+        hosts.offered == 0 && (situation.has_only_agents || situation.phase == Phase::Quorate);
     if !hosts.failing.is_empty() {
         return Some(failing_checks(endpoint, hosts, is_outage));
     }
     // An agent that is cut off has a problem of its own, and may be wrong about the others.
-    if !is_outage || hosts.absent.is_empty() || situation.is_cut_off() {
+    if !is_outage || situation.is_cut_off() {
+        return None;
+    }
+    if !hosts.drained.is_empty() {
+        return Some(all_drained(endpoint, hosts.drained));
+    }
+    if hosts.absent.is_empty() {
         return None;
     }
 
@@ -85,7 +99,19 @@ fn endpoint_problem(
         list(&absent)
     );
     let problem = Problem::new(Code::EndpointUnavailable, None, message);
-    Some(problem.with([Advice::BringBack(1, absent)]))
+    let forget = hosts.departed.iter().take(MAX_NAMES).filter_map(|id| {
+        Some(Command::forget(situation.facts, *id)?.only_if("if the service is retired"))
+    });
+    Some(problem.with([Advice::BringBack(1, absent)]).with(forget))
+}
+
+fn all_drained(endpoint: &EndpointName, drained: Vec<String>) -> Problem {
+    let hosts = list(&sorted(drained));
+    let message =
+        format!("no host offers the endpoint {endpoint}, because it is drained on {hosts}");
+    let fix =
+        format!("unless a restart is under way, run `chronik-agent drain --cancel` on {hosts}");
+    Problem::new(Code::EndpointUnavailable, None, message).with_fix(fix)
 }
 
 fn failing_checks(endpoint: &EndpointName, hosts: EndpointHosts, is_outage: bool) -> Problem {

@@ -330,7 +330,7 @@ impl Facts<'_> {
     /// Returns false for an agent that is gone or out of contact, whose last report says nothing about its server now.
     fn is_in_contact(&self, agent: &Member, missing: Option<&Missing>) -> bool {
         if agent.id == self.me {
-            return true;
+            return agent.status.is_active();
         }
         let is_silent = missing.is_some_and(|missing| {
             self.quorum.stale || missing.status == Some(MemberStatus::Suspect)
@@ -385,8 +385,9 @@ impl Facts<'_> {
             return ServerStatus::Up;
         }
 
-        // Without a driver or a heartbeat, only `exec` knows that the server does not run.
-        if condition.is_some_and(Condition::needs_operator) {
+        // Without a driver or a heartbeat, only `exec` knows that the server does not run. The agents' own quorum does
+        // not depend on that.
+        if condition.is_some_and(Condition::needs_operator) && self.cluster_of_agents().is_none() {
             return down;
         }
         ServerStatus::Unknown

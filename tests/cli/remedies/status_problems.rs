@@ -195,6 +195,23 @@ fn endpoint_unavailable_ends_once_a_host_is_back() {
 }
 
 #[test]
+fn service_whose_last_host_has_left_is_unavailable_until_it_is_forgotten() {
+    let (addrs, _) = addrs(2);
+    let watcher = start("watcher", &addrs[0], &[]);
+    let service = listen(&addrs[1]);
+    let mut web = start_web("web", &addrs[1], &addrs[0]);
+    wait_until(&watcher, "/v1/status", |status| status["agents_alive"] == 2);
+
+    web.signal("TERM");
+    web.wait_for_exit();
+    drop(service);
+
+    await_fix(&watcher, "endpoint_unavailable", "bring back web");
+    run_printed_command(&watcher, "endpoint_unavailable", "forget");
+    await_end(&watcher, "endpoint_unavailable");
+}
+
+#[test]
 fn host_draining_ends_with_the_drain() {
     let agent = AgentProcess::start(&["--endpoint", "web=:1"]);
     let drained = run(["drain", &agent.http_flag()]);
@@ -204,6 +221,111 @@ fn host_draining_ends_with_the_drain() {
     assert_eq!(run(["drain", "--cancel", &agent.http_flag()]).code, 0);
 
     await_no_problem(&agent);
+}
+
+#[test]
+fn service_that_is_drained_everywhere_degrades_the_cluster() {
+    let (addrs, _) = addrs(2);
+    let flags = ["--join", &addrs[0], "--endpoint", "web=:1"];
+    let hosts = [start("a", &addrs[0], &flags), start("b", &addrs[1], &flags)];
+    wait_until(&hosts[0], "/v1/status", |status| {
+        status["agents_alive"] == 2
+    });
+
+    assert_eq!(run(["drain", &hosts[0].http_flag()]).code, 0);
+    await_fix(&hosts[1], "host_draining", "");
+    assert_eq!(hosts[1].get("/v1/status").json()["health"], "healthy");
+
+    assert_eq!(run(["drain", &hosts[1].http_flag()]).code, 0);
+    await_fix(&hosts[1], "endpoint_unavailable", "drain --cancel` on a, b");
+    assert_eq!(hosts[1].get("/v1/status").json()["health"], "degraded");
+
+    assert_eq!(run(["drain", "--cancel", &hosts[0].http_flag()]).code, 0);
+    await_end(&hosts[1], "endpoint_unavailable");
+}
+
+/// The list of servers is repeated until the handler succeeds.
+#[test]
+fn handler_failing_ends_with_its_next_successful_run() {
+    let (addrs, _) = addrs(2);
+    let other = start("other", &addrs[0], &[]);
+    let handler = "servers-changed=ls DIR/secret-name";
+    let flags = ["--join", &addrs[0], "--role", "observer", "--on", handler];
+    let proxy = start("proxy", &addrs[1], &flags);
+
+    await_fix(&proxy, "handler_failing", "this agent's log");
+    await_fix(&other, "handler_failing", "`chronik-agent status` on proxy");
+    for agent in [&proxy, &other] {
+        let status = agent.get("/v1/status").json();
+        assert_eq!(status["health"], "degraded");
+        assert!(!status.to_string().contains("secret-name"), "{status}");
+        let sample = "chronik_agent_problems{code=\"handler_failing\"} 1\n";
+        assert!(agent.get("/metrics").body.contains(sample));
+    }
+
+    proxy.dir.file("secret-name", "");
+    await_no_problem(&proxy);
+    await_no_problem(&other);
+}
+
+#[test]
+fn handler_of_single_events_fails_until_one_succeeds() {
+    let agent = AgentProcess::start(&["--on", "user=test $CHRONIK_USER_EVENT = good"]);
+
+    assert_eq!(run(["event", "bad", &agent.http_flag()]).code, 0);
+    await_fix(&agent, "handler_failing", "next successful run");
+
+    assert_eq!(run(["event", "good", &agent.http_flag()]).code, 0);
+    await_no_problem(&agent);
+}
+
+/// Without a data directory, `exec` makes no other report.
+#[test]
+fn error_of_exec_ends_with_the_next_start() {
+    let slots = agent_slots(3);
+    let (voters, _) = bootstrap_without_polling(&slots);
+    let exec = |argument| run(["exec", &voters[0].http_flag(), "--", "true", argument]).code;
+
+    assert_ne!(exec("{{ cluster_idd }}"), 0);
+    await_fix(&voters[1], "start_refused", "correct the error");
+    let status = voters[1].get("/v1/status").json();
+    assert_eq!(status["health"], "degraded");
+    assert_eq!(status["failures_tolerated"], 1, "every agent is alive");
+
+    assert_eq!(exec("{{ cluster_id }}"), 0);
+    await_end(&voters[1], "start_refused");
+}
+
+#[test]
+fn new_host_without_bootstrap_expect_is_named() {
+    let slots = agent_slots(4);
+    let (mut voters, _) = bootstrap_without_polling(&slots[..3]);
+    voters[2].kill();
+
+    let _new = slots[3].start(&["--join", &slots[0].gossip]);
+
+    let step = "is that host, restart its agent with --bootstrap-expect 3";
+    await_fix(&voters[0], "voter_failed", step);
+}
+
+#[test]
+fn each_failed_member_has_its_command_and_none_counts_for_a_wait() {
+    let (addrs, _) = addrs(3);
+    let flags = ["--join", &addrs[0], "--profile", "local"];
+    let watcher = start("watcher", &addrs[0], &flags[2..]);
+    let mut others = [
+        start("a 1", &addrs[1], &flags),
+        start("b", &addrs[2], &flags),
+    ];
+    let wait = |count| run(["wait", "--for", count, "--timeout=5s", &watcher.http_flag()]).code;
+    wait_until(&watcher, "/v1/status", |status| status["agents_alive"] == 3);
+    assert_eq!(wait("members=3"), 0);
+
+    others.iter_mut().for_each(AgentProcess::kill);
+
+    await_fix(&watcher, "member_failed", "`chronik-agent forget 'a 1'`");
+    await_fix(&watcher, "member_failed", "`chronik-agent forget b`");
+    assert_eq!(wait("members=2"), 3, "it times out");
 }
 
 /// The command would be refused while no host waits, so it is not shown until then.

@@ -63,8 +63,12 @@ impl Handler {
         let mut failed_states = VecDeque::<Event>::new();
         let mut retry_delay = MIN_RETRY_DELAY;
         let mut retry_at = now();
+        let mut has_action_failed = false;
 
         loop {
+            let is_failing = has_action_failed || !failed_states.is_empty();
+            handle.set_handler_failing(&self.id, is_failing.then(|| self.hook.to_string()));
+
             let batch = if failed_states.is_empty() {
                 self.next_batch().await
             } else {
@@ -97,6 +101,7 @@ impl Handler {
                 );
             }
 
+            has_action_failed = result.is_err() && !first.is_state();
             if !first.is_state() {
                 continue;
             }

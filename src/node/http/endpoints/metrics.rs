@@ -1,6 +1,6 @@
 //! Handles `GET /metrics`, in Prometheus text format 0.0.4 or, if the client accepts it, OpenMetrics.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
 use axum::{
     extract::State,
@@ -377,6 +377,20 @@ fn write_health_metrics(page: &mut MetricsPageWriter<'_>, status: &ClusterStatus
     let samples =
         names.map(|(health, name)| ([("health", name)], u32::from(status.health == health)));
     page.gauge("health", help, samples)?;
+
+    let help = "Problems that the status command shows, by code. Notes are not counted.";
+    let mut counts = BTreeMap::<&str, usize>::new();
+    for problem in status.problems.iter().filter(|problem| problem.degrades) {
+        // A code from a later release could be any text.
+        let is_plain = |char: char| char.is_ascii_alphanumeric() || char == '_';
+        if problem.code.chars().all(is_plain) {
+            *counts.entry(&problem.code).or_default() += 1;
+        }
+    }
+    let samples = counts
+        .into_iter()
+        .map(|(code, count)| ([("code", code)], count));
+    page.gauge("problems", help, samples)?;
 
     let help =
         "Whether the health rests on incomplete evidence, so that other agents may disagree.";

@@ -64,7 +64,7 @@ mod tests {
     use chronik_rules::status::Platform;
 
     use super::*;
-    use crate::{http::fixture, operator::status::providers};
+    use crate::http::fixture;
 
     #[test]
     fn local_address_is_a_problem_only_among_several_hosts() {
@@ -87,13 +87,8 @@ mod tests {
 
     #[test]
     fn problem_degrades_and_names_the_host_the_value_and_the_fix() {
-        let mut snapshot = fixture::snapshot(1);
-        snapshot.membership = membership("127.0.0.1:80", ["10.0.0.1", "10.0.0.3"]).into();
+        let problem = problem(&membership("127.0.0.1:80", ["10.0.0.1", "10.0.0.3"])).unwrap();
 
-        let problems = providers::problems(&snapshot);
-
-        let is_loopback = |problem: &&Problem| problem.code == Code::EndpointLoopback;
-        let problem = problems.iter().find(is_loopback).unwrap();
         assert!(problem.degrades);
         assert_eq!(problem.node.as_deref(), Some("node-1"));
         assert_eq!(

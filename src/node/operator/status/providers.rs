@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use chronik_core::bootstrap::WaitCause;
 use chronik_rules::status::{Code, Problem, list};
 
-use super::loopback_endpoints;
 use crate::snapshot::{ProviderReport, Snapshot};
 
 /// Number of consecutive failed polls after which a seed provider that once worked makes the cluster `degraded`.
@@ -15,7 +15,6 @@ pub(super) fn problems(snapshot: &Snapshot) -> Vec<Problem> {
     reports
         .filter_map(|report| failing(report).or_else(|| empty(report, snapshot)))
         .chain(other_clusters(snapshot))
-        .chain(loopback_endpoints::problem(&snapshot.membership))
         .collect()
 }
 
@@ -37,7 +36,8 @@ fn other_clusters(snapshot: &Snapshot) -> Option<Problem> {
     let fix = "if these hosts belong together, restart those that have the wrong name with the right --cluster; \
                otherwise remove those addresses from the seeds";
 
-    let mut problem = Problem::new(Code::named("foreign_seed"), None, message).with_fix(fix);
+    let code = Code::named(WaitCause::FOREIGN_SEED.code);
+    let mut problem = Problem::new(code, None, message).with_fix(fix);
     problem.degrades = !snapshot.joined && snapshot.founding.cluster.is_none();
     Some(problem)
 }

@@ -21,7 +21,7 @@ use chronik_servers::{
     },
 };
 
-use super::{old_backups, providers, stray_hosts};
+use super::{loopback_endpoints, old_backups, providers, stray_hosts};
 use crate::{
     api::{
         Time,
@@ -154,8 +154,10 @@ impl Sources<'_> {
         problems.extend(state.status.get().notes.clone());
         problems.extend(state.tls.get().tls.problems.clone());
         problems.extend(state.tls.get().secret_notes.clone());
+        problems.extend(self.failing_handlers());
         problems.extend(self.auto_scaling_notes());
         problems.extend(stray_hosts::note(snapshot));
+        problems.extend(loopback_endpoints::problem(&snapshot.membership));
         problems.extend(self.lagging_hosts());
         problems.extend(state.space.defragmenter().notes(&me, now()));
 
@@ -188,6 +190,20 @@ impl Sources<'_> {
 
         let recovery = self.last_recovery()?;
         Some(Problem::note(Code::Recovered, None, recovery.message))
+    }
+
+    /// A handler's output may contain a secret, so only the log has it.
+    fn failing_handlers(self) -> Vec<Problem> {
+        let me = self.own_name();
+        let fix = "correct the error that this agent's log shows; the problem ends with the next \
+                   successful run, or with a restart of the agent";
+
+        let mut problems = Vec::new();
+        for hook in self.state.status.get().failing_handlers.values() {
+            let message = format!("the last run of the handler --on {hook} has failed");
+            problems.push(Problem::new(Code::HandlerFailing, Some(&me), message).with_fix(fix));
+        }
+        problems
     }
 
     /// These are only notes, because rollouts wait for a healthy cluster, and one may bring the corrected setting.

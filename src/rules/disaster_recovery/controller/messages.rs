@@ -204,6 +204,8 @@ pub struct ControllerState {
     pub conflict: Option<ClusterId>,
     /// The reason why this agent's last backup failed, or why it may take none.
     pub backup_error: Option<String>,
+    /// True if that error concerns only the deletion of old backups.
+    pub has_only_expiry_failed: bool,
     /// How this agent stores backups; `None` if it may take none.
     pub encoding: Option<Encoding>,
     /// The voter that polls the store in this host's place.

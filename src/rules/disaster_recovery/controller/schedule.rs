@@ -107,6 +107,10 @@ impl Schedule {
         self.error.as_ref().map(|failure| &failure.message)
     }
 
+    pub(super) fn has_only_expiry_failed(&self) -> bool {
+        self.error.as_ref().is_some_and(|failure| failure.is_expiry)
+    }
+
     pub(super) fn is_running(&self) -> bool {
         self.running.is_some()
     }

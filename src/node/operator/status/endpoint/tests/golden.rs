@@ -557,6 +557,13 @@ fn cases_with_one_cause() -> Vec<(&'static str, Case)> {
         ),
         (
             "old backups not deleted",
+            new().store(|it| {
+                it.backup_error = Some("(error)".to_owned());
+                it.has_only_expiry_failed = true;
+            }),
+        ),
+        (
+            "last backup failed",
             new().store(|it| it.backup_error = Some("(error)".to_owned())),
         ),
         (
