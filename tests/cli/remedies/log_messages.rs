@@ -45,7 +45,10 @@ fn await_exactly_one_log_line(agent: &AgentProcess, event: &str) -> String {
 /// Returns the hosts named in the log line's suggested fix.
 fn hosts_named_by_advice(line: &str) -> Vec<&str> {
     let remedies = [
-        ("start the agent on ", ", and start the server there"),
+        (
+            "start or restart the agent on ",
+            ", and start the server there",
+        ),
         (
             "check the network and the firewall between this host and ",
             "; if an agent there is stopped",

@@ -24,6 +24,7 @@ impl WaitCause {
         sentence: "incompatible agent at {}, which counts as down here",
         ..Self::INCOMPATIBLE_PEER
     };
+    /// The agent at a seed belongs to another cluster.
     pub const FOREIGN_SEED: Self = Self {
         code: "foreign_seed",
         degrades: false,
