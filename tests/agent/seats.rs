@@ -256,6 +256,11 @@ fn drained_server_keeps_the_turn_until_the_drain_is_cancelled() {
     wait_for_health(first, "caught-up", 200);
 
     assert_succeeds(first, "drain");
+    for command in ["maintenance acquire --wait 1s", "maintenance release"] {
+        let refused = run_cli_on(first, command);
+        assert_ne!(refused.code, 0, "{command}");
+        assert!(refused.stderr.contains("drain --cancel"), "{refused:?}");
+    }
     for command in ["drain", "leave --for-good", "maintenance acquire --wait 1s"] {
         assert_ne!(run_cli_on(second, command).code, 0, "{command}");
     }
@@ -654,6 +659,35 @@ fn running_server_keeps_its_seat_when_its_agent_loses_its_state() {
     assert_eq!(look_at_peers(&new_agent)["ordinal"], 3);
     std::fs::remove_file(running).unwrap();
     assert_eq!(server.join().unwrap().stdout, "3\n");
+}
+
+/// A person may have made the request, beside an empty disk.
+#[test]
+fn seat_that_is_inherited_by_a_plain_request_is_no_copy_until_the_server_reports() {
+    let [first, second, mut old_agent] = start_founders();
+    let _dirs = create_cluster([&first, &second, &old_agent]);
+    let myself = old_agent.get("/v1/self").json();
+    let [name, addr] = ["name", "addr"].map(|field| myself[field].as_str().unwrap());
+    let seed = first.get("/v1/self").json();
+    let seed = seed["addr"].as_str().unwrap();
+
+    old_agent.kill();
+    let new_agent = start(
+        name,
+        addr,
+        &["--bootstrap-expect", "3", "--retry-join", seed],
+    );
+    assert_eq!(peers_of(&new_agent)["ordinal"], 3);
+
+    wait_for_status(&first, "3 of 3 voters are alive", "2 of 3 complete");
+    let refused = run_cli_on(&first, "leave --for-good");
+    assert!(
+        refused.stderr.contains("has not reported data"),
+        "{refused:?}"
+    );
+
+    assert_eq!(new_agent.put("/v1/server", HAS_DATA).status(), 200);
+    wait_for_status(&first, "HEALTHY", "3 of 3 complete");
 }
 
 #[test]

@@ -66,6 +66,8 @@ pub struct Holder {
     pub is_live: bool,
     /// True if its server has data. Until any server has reported some, every one may have it.
     pub is_full: bool,
+    /// True if its server has said so itself. Until then, the data is protected, but is no copy that others can rely on.
+    pub is_reported: bool,
     /// True if its agent has refused its server's last request because of the data.
     pub is_refused: bool,
     pub has_failing_check: bool,
@@ -108,7 +110,7 @@ impl Copies {
         let Some(gap) = self.gap(host.id) else {
             return Ok(());
         };
-        if !others().any(|other| other.is_live && other.is_full) {
+        if !others().any(|other| other.is_live && other.is_reported) {
             return Err(MustStay::LastCopy);
         }
         if others().filter(|other| other.is_complete()).count() <= self.wanted / 2 {
@@ -131,7 +133,7 @@ impl Copies {
             return Some(Incomplete::Vacancy);
         }
 
-        let empty = others().filter(|other| other.is_live && !other.is_full);
+        let empty = others().filter(|other| other.is_live && !other.is_reported);
         let empty = Vec::from_iter(empty.map(|other| other.name.clone()));
         if !empty.is_empty() {
             return Some(Incomplete::Empty(DisplayList(empty)));
@@ -164,7 +166,7 @@ impl Holder {
     pub fn fault(&self) -> Option<Incomplete> {
         if !self.is_live {
             Some(Incomplete::Down(self.name.clone()))
-        } else if !self.is_full {
+        } else if !self.is_reported {
             Some(Incomplete::Empty(DisplayList(vec![self.name.clone()])))
         } else if self.is_refused {
             Some(Incomplete::Refused(self.name.clone()))
@@ -192,7 +194,7 @@ mod tests {
     use super::*;
 
     /// The first holder asks. `+` is complete, `e` empty, `d` down, `r` refused, `c` failing its check, `t` in its turn, `l` leaving,
-    /// and `_` a vacant seat.
+    /// `u` full without a report of its own, and `_` a vacant seat.
     #[test]
     fn host_goes_only_while_most_copies_stay_and_no_other_goes() {
         let in_turn = || Incomplete::InTurn("1".to_owned());
@@ -211,6 +213,9 @@ mod tests {
             ("+d+", both(Err(MustStay::QuorumNeeded))),
             ("+t+", both(Err(MustStay::OtherGoing(in_turn())))),
             ("+ee", both(Err(MustStay::LastCopy))),
+            ("+uu", both(Err(MustStay::LastCopy))),
+            ("+u+", both(Err(MustStay::CopyNeeded(empty())))),
+            ("ue+", both(Err(MustStay::CopyNeeded(empty())))),
             ("+e+", both(Err(MustStay::CopyNeeded(empty())))),
             ("+c+", both(Err(MustStay::CopyNeeded(failing())))),
             ("+r+", both(Err(MustStay::CopyNeeded(refused())))),
@@ -254,6 +259,7 @@ mod tests {
             ordinal: position.into(),
             is_live: state != 'd',
             is_full: state != 'e',
+            is_reported: state != 'e' && state != 'u',
             is_refused: state == 'r',
             has_failing_check: state == 'c',
             going: match state {

@@ -103,9 +103,9 @@ impl Seating<'_> {
     fn missing_copies(&self) -> Option<DataProblem> {
         let policy = &self.policy;
         // Refused data is a problem of its own.
-        let empty = policy
-            .live_voters()
-            .filter(|voter| !policy.is_full(&voter.id) && Notes::of(voter).refusal.is_none());
+        let empty = policy.live_voters().filter(|voter| {
+            !policy.has_reported_copy(&voter.id) && Notes::of(voter).refusal.is_none()
+        });
         let empty = Vec::from_iter(empty.map(|voter| voter.name.to_string()));
         if empty.is_empty() {
             return None;

@@ -29,6 +29,7 @@ impl Seating<'_> {
                 ordinal: seat.ordinal,
                 is_live: policy.is_live(&seat.holder),
                 is_full: !has_data || policy.is_full(&seat.holder),
+                is_reported: !has_data || policy.has_reported_copy(&seat.holder),
                 is_refused: member.is_some_and(|member| Notes::of(member).refusal.is_some()),
                 has_failing_check: member.is_some_and(check_results::has_failing_check),
                 going: seat.going.or(is_retiring.then_some(Going::Permanently)),
@@ -49,7 +50,7 @@ impl Seating<'_> {
             let has_other_copy = copies
                 .holders
                 .iter()
-                .any(|holder| holder.is_live && holder.is_full);
+                .any(|holder| holder.is_live && holder.is_reported);
             return if may_have_data && !has_other_copy {
                 Err(MustStay::LastCopy)
             } else {

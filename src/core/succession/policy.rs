@@ -294,10 +294,16 @@ impl Policy<'_> {
         }
     }
 
+    /// Returns true if the server of `id` has reported its data to that very agent. A new agent inherits a full seat on a
+    /// plain request, which may have come from a person beside an empty disk.
+    pub(super) fn has_reported_copy(&self, id: &NodeId) -> bool {
+        self.is_full(id) && self.bootstrap.claims_data(*id, self.cluster_id)
+    }
+
     /// Returns true if `id` may have the last copy of the data, because no other live voter is known to have one.
     pub(super) fn may_have_last_copy(&self, id: &NodeId) -> bool {
         let has_other_copy = |voter: &Member| {
-            voter.id != *id && self.is_full(&voter.id) && !Notes::of(voter).is_retiring
+            voter.id != *id && self.has_reported_copy(&voter.id) && !Notes::of(voter).is_retiring
         };
         self.is_full(id) && !self.live_voters().any(has_other_copy)
     }

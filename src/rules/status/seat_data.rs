@@ -30,7 +30,7 @@ fn refused_data(name: &str, kind: RefusalKind) -> Problem {
         ),
         RefusalKind::Replaced => (
             format!("the data on {name} belongs to a member that has been replaced"),
-            "move the data aside, and start the server again",
+            "stop the server, move the data aside, and start it again",
         ),
         RefusalKind::OtherDirectory => (
             format!(
@@ -100,7 +100,11 @@ fn missing_copies(empty: &str, creator: Option<&str>) -> Problem {
         format!("start the server on {empty}, and have it report its data once it has a copy");
     let Some(creator) = creator else {
         let message = format!("the server on {empty} has not reported data");
-        return Problem::new(Code::CopiesMissing, None, message).with_fix(fix);
+        // With three seats, no other host gets a turn until this copy is complete.
+        let restart = "if it can copy only once its peers have restarted, restart their servers yourself, one at a time";
+        return Problem::new(Code::CopiesMissing, None, message)
+            .with_fix(fix)
+            .with_fix(restart);
     };
 
     // The creator reports before it writes anything, so only a second copy shows that the cluster exists.

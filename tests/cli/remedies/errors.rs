@@ -53,6 +53,10 @@ fn coverage_table() -> Vec<(&'static str, MessageCoverage)> {
             Informational,
         ),
         ("has not reported data yet: see", Informational),
+        (
+            "this host is drained, and keeps its turn",
+            Test("drained_server_keeps_the_turn_until_the_drain_is_cancelled"),
+        ),
         ("has no seat yet: see", Informational),
         ("mount the right volume, or see", Informational),
         (

@@ -27,8 +27,9 @@ pub(super) async fn check_unidentified(api: &Api, dir: &str) -> Result<(), Probl
 
     api.handle.peers.refuse_directory().await?;
     Err(Problem::conflict(&format!(
-        "{dir} has no member's data, but this host's data was in {known}: give that directory, or \
-         mount its volume; to use the new one, first delete {}",
+        "{dir} has no member's data, but this host's data was in {known}: give that directory, mount \
+         its volume, or move its hidden .chronik-* files too; to start empty in the new one, first \
+         delete {}",
         record.display()
     )))
 }

@@ -5,14 +5,13 @@ use std::time::Duration;
 use axum::{body::Body, extract::State, http::HeaderMap, response::Response};
 use chronik_core::{mode::ServerSigns, turn::Until};
 
-use super::endpoint;
+use super::endpoint::{self, DRAIN_OWNER};
 use crate::{
     api::{drain::DrainRequest, maintenance::TurnRequest},
     http::{endpoints::drain, request::body::read_json, response::problem::Problem, state::Api},
 };
 
 const BODY_HINT: &str = r#"send {"draining":true} or {"draining":false}"#;
-const TURN_OWNER: &str = "drain";
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(crate) async fn post(
@@ -24,7 +23,7 @@ pub(crate) async fn post(
     let _permit = api.acquire_long_poll_permit()?;
 
     if !draining {
-        endpoint::release(&api.handle, Some(TURN_OWNER));
+        endpoint::release(&api.handle, Some(DRAIN_OWNER));
     } else if has_server(&api) {
         take_turn(&api).await?;
     }
@@ -42,14 +41,14 @@ async fn take_turn(api: &Api) -> Result<(), Problem> {
     }
 
     let request = TurnRequest {
-        owner: TURN_OWNER.to_owned(),
+        owner: DRAIN_OWNER.to_owned(),
         timeout: None,
         until: Until::Released,
         i_will_lose_data: false,
     };
-    while !api.handle.operator.turns.turn().is_granted(TURN_OWNER) {
+    while !api.handle.operator.turns.turn().is_granted(DRAIN_OWNER) {
         if let Some(reason) = endpoint::request(api, request.clone())?.reason {
-            endpoint::release(&api.handle, Some(TURN_OWNER));
+            endpoint::release(&api.handle, Some(DRAIN_OWNER));
             return Err(Problem::conflict(&format!(
                 "this host is not drained, because {reason}"
             )));

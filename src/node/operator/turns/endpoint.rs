@@ -32,6 +32,10 @@ use crate::{
 };
 
 const BODY_HINT: &str = r#"send {"owner":"patching"}"#;
+/// The owner of the turn that a drained host keeps.
+pub(super) const DRAIN_OWNER: &str = "drain";
+const DRAINED: &str = "this host is drained, and keeps its turn until `chronik-agent drain --cancel`; \
+                       its server may be stopped meanwhile";
 const MAX_OWNER_BYTES: usize = 256;
 const NEEDED: &str = "this host has the turn, but the quorum may now depend on its server; see `chronik-agent status`";
 const CANCELLED: &str =
@@ -91,9 +95,15 @@ pub(crate) async fn delete(State(api): State<Api>, uri: Uri) -> Result<Response,
             .update(|turn| turn.fail(owner));
     }
 
+    // Without its turn, a drained host would count as a copy that stays.
+    let owner = query.one("owner")?.or(query.one("failed")?);
+    let ends_drain = api.handle.operator.turns.turn().is_granted(DRAIN_OWNER)
+        && owner.is_none_or(|owner| owner == DRAIN_OWNER);
+
     match query.one("node")? {
         Some(name) => dismiss(&api, name)?,
-        None => release(&api.handle, query.one("owner")?.or(query.one("failed")?)),
+        None if ends_drain => return Err(Problem::conflict(&DRAINED)),
+        None => release(&api.handle, owner),
     }
     Ok(ok_response(json(&status(&api))))
 }
@@ -198,6 +208,7 @@ pub(crate) fn request_restart(
         RestartResponse::Suspended => NEEDED.to_owned(),
         RestartResponse::OtherOwner => match status.owner.as_deref().unwrap_or_default() {
             defrag::OWNER => "this host's database is defragmented first".to_owned(),
+            DRAIN_OWNER => DRAINED.to_owned(),
             other => format!(
                 "{other:?} has asked for this host's turn first; if that client is gone, run \
                  `chronik-agent maintenance release`"

@@ -65,7 +65,7 @@ enum VotersSubcommand {
     Recover(RecoverArgs),
     /// Give the seats of a permanently lost majority to the waiting hosts
     ///
-    /// Use this where the agents keep the list of voters, as they do without --server. The cluster id and all data stay, and no host is told to create a cluster. Running it again, on any host, changes nothing.
+    /// Use this where the agents keep the list of voters, as they do without --server. The cluster keeps its id, no data is deleted, and no host is told to create a cluster. Running it again, on any host, changes nothing.
     Renew(renew::RenewArgs),
 }
 

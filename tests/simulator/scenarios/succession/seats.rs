@@ -359,7 +359,19 @@ fn plain_request_to_a_new_agent_keeps_the_seat_full() {
     group.run_for(60 * SECOND);
 
     assert!(!creates(&mut group, host));
-    assert_eq!(look(&mut group, host), Ok(before));
+    assert_eq!(look(&mut group, host), Ok(before.clone()));
+
+    // The disk may be empty, so no other host may rely on it yet.
+    let complete_copies = |group: &Group| {
+        let roster = group.cluster.world.machine(FOUNDERS[0]).roster();
+        roster.list.copies.complete().count()
+    };
+    group.run_for(10 * SECOND);
+    assert_eq!(complete_copies(&group), 2);
+
+    report_data_of(&mut group, host, &before);
+    group.run_for(10 * SECOND);
+    assert_eq!(complete_copies(&group), 3);
 }
 
 /// A lagging listing gives the new host the old one's instance, and the termination is confirmed half a minute late.

@@ -282,7 +282,7 @@ fn vacant_seat_is_never_healthy() {
 #[test]
 fn seat_without_a_complete_copy_says_why() {
     let mut snapshot = seated([Some(3), Some(1), Some(2)]);
-    snapshot.roster.list.copies.holders[0].is_full = false;
+    snapshot.roster.list.copies.holders[0].is_reported = false;
 
     let seats = Watcher::new().see(snapshot, 0).seats;
 
@@ -480,6 +480,7 @@ fn seated(holders: [Option<u8>; 3]) -> Snapshot {
             ordinal: number.into(),
             is_live: true,
             is_full: true,
+            is_reported: true,
             is_refused: false,
             has_failing_check: false,
             going: None,

@@ -26,8 +26,8 @@ pub(super) async fn run(args: RenewArgs, output: &mut Output<'_>) -> Result<Outc
     writeln!(
         output.err,
         "If most voters are out of reach, this gives their seats to the waiting hosts. The cluster \
-         id and all data stay. If those voters are only cut off, there will be two quorums. One that \
-         returns later is a new member."
+         keeps its id, and no data is deleted. If those voters are only cut off, there will be two \
+         quorums. One that returns gets its seat back only if no other host has filled it with data."
     )?;
     if !ask_confirmation(args.yes, output)? {
         return Ok(Outcome::Failed);
