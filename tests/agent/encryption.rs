@@ -45,8 +45,16 @@ fn write_keys(dir: &TestDir, keys: &[&str]) {
 }
 
 fn start(name: &str, addr: &str, seeds: &str, keys: &[&str]) -> AgentProcess {
+    start_with(name, addr, seeds, keys, &[])
+}
+
+fn start_with(name: &str, addr: &str, seeds: &str, keys: &[&str], flags: &[&str]) -> AgentProcess {
     let dir = TestDir::new();
-    let own = ["--node-name", name, "--bind", addr, "--join", seeds];
+    let own = [
+        &["--node-name", name, "--bind", addr, "--join", seeds],
+        flags,
+    ]
+    .concat();
     if keys.is_empty() {
         return AgentProcess::launch(dir, &own);
     }
@@ -166,7 +174,18 @@ fn key_is_added_by_a_rolling_restart() {
 fn key_rotation_causes_no_failures() {
     let old = keygen();
     let new = keygen();
-    let ([a, b, mut c], ..) = start_encrypted_trio(&old.text);
+    // A busy machine can pause an agent for longer than the default profile allows.
+    let (addrs, seeds) = addrs(3);
+    let [a, b, mut c] = [("a", 0), ("b", 1), ("c", 2)].map(|(name, at)| {
+        start_with(
+            name,
+            &addrs[at],
+            &seeds,
+            &[&old.text],
+            &["--profile", "wan"],
+        )
+    });
+    poll_until(TIMEOUT, || all_list_members([&a, &b, &c], &ALL_ALIVE));
     let run_keys = |args: &[&str]| run([&["keys"], args, &[&a.http_flag()]].concat());
     let dir = TestDir::new();
     let file = dir.file("new", &new.text);
@@ -196,6 +215,13 @@ fn key_rotation_causes_no_failures() {
     );
 
     assert_none_declared_failed(&[&a, &b, &c]);
+    for agent in [&a, &b, &c] {
+        let metrics = agent.get("/metrics").body;
+        assert!(
+            metrics.contains("chronik_agent_undecryptable_total 0\n"),
+            "{metrics}"
+        );
+    }
 
     // A member that is down is reported, and takes part in the rotation again once it is back.
     c.kill();

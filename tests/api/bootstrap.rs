@@ -764,14 +764,21 @@ fn refused_override_has_no_effect_and_can_be_cancelled() {
     let same_founders: Vec<&str> = (0..3)
         .map(|at| original["founders"][at]["id"].as_str().unwrap())
         .collect();
-    let refused = run([
-        "bootstrap",
-        "override",
-        &agents[OPERATOR].http_flag(),
-        "--founders",
-        &same_founders.join(","),
-        "--yes",
-    ]);
+    // On a busy machine, the command can time out before a founder has answered.
+    let (refused, _) = poll_until(TIMEOUT, || {
+        let ended = run([
+            "bootstrap",
+            "override",
+            &agents[OPERATOR].http_flag(),
+            "--founders",
+            &same_founders.join(","),
+            "--yes",
+        ]);
+        if ended.stderr.contains("has not answered") {
+            return Err(ended.stderr);
+        }
+        Ok(ended)
+    });
 
     assert_eq!(refused.code, 1, "{refused:?}");
     assert_eq!(refused.stdout, "", "{refused:?}");

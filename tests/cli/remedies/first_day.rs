@@ -164,7 +164,7 @@ fn doubtful_arguments_cause_a_warning() {
     assert_exit_and_stderr(
         &check("--tag|a=b,c=d"),
         EXIT_SUCCESS,
-        "repeat --tag for each tag",
+        "looks like several: repeat --tag for each",
     );
 }
 
