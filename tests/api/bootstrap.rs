@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::support::{
     cluster::{self, loopback},
     process::{AgentProcess, TestDir, agent_command, run},
-    wait::now,
+    wait::{now, poll_until},
 };
 
 const EXIT_TIMED_OUT: i32 = 3;

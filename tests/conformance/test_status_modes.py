@@ -5,7 +5,7 @@ import re
 
 import pytest
 from cluster import DOCUMENTED_SEEDS
-from hosts import eventually
+from hosts import consistently, eventually
 
 KEY = "--encrypt-key-file /etc/chronik-agent/key"
 AGENT = f'chronik-agent --retry-join "{DOCUMENTED_SEEDS}"'
@@ -168,3 +168,24 @@ def test_status_leads_from_each_fault_back_to_health(new_cluster, mode):
         print(fault.__name__)
         fault(deployment)
         deployment.await_verdict("healthy")
+
+
+def test_recovered_cluster_is_degraded_until_it_has_its_voters_again(new_cluster):
+    cluster = new_cluster("etcd")
+    *lost, kept = cluster.bootstrap()
+    for host in lost:
+        host.destroy()
+
+    def advised_recovery():
+        fix = kept.problems().get("quorum_lost", {}).get("fix") or ""
+        command = re.search("`(chronik-agent voters recover[^`]*)`", fix)
+        assert command, fix
+        return command[1]
+
+    kept.check(f"{eventually(advised_recovery, timeout=120)} --yes")
+    eventually(lambda: "1 of its 3 voters" in kept.problems().get("below_target", {}).get("message", ""))
+    consistently(lambda: kept.health() == "degraded", 20)
+
+    for _ in lost:
+        cluster.add_host().start()
+    eventually(lambda: kept.health() == "healthy", timeout=120)

@@ -93,8 +93,7 @@ impl Seating<'_> {
 
     fn failing_copies(&self) -> Option<DataProblem> {
         let holders = self.copies().holders.into_iter();
-        let failing = holders
-            .filter(|holder| holder.is_live && holder.has_failing_check && holder.going.is_none());
+        let failing = holders.filter(|holder| holder.is_live && holder.has_failing_check);
 
         let names = Vec::from_iter(failing.map(|holder| holder.name));
         (!names.is_empty()).then_some(DataProblem::FailingCopies(names))

@@ -246,8 +246,8 @@ impl Recorder<'_> {
     /// Records the intended number of voters, if it has changed or an operator has just resized the cluster.
     ///
     /// With `--voters`, the number is at least that value. Only `voters add` raises it further, and it falls back as
-    /// the extra voters go. Without `--voters`, it follows the cluster's growth, and only a deliberate removal lowers
-    /// it.
+    /// the extra voters go. Without `--voters`, it starts from `--bootstrap-expect` and follows the cluster's growth, and
+    /// only a deliberate removal lowers it.
     pub(super) fn record_size(&mut self) {
         let limit = self.inputs.desired.voters.map(VoterCount::get);
         let present = self.observation.voters().count();
@@ -257,6 +257,11 @@ impl Recorder<'_> {
         let is_resized = recorded.is_some_and(|size| self.was_resized_deliberately(size));
         let wanted = if is_resized {
             present
+        } else if self.history.size.is_none() {
+            // A recovery begins a new history with one voter, which must not become the intended size.
+            let me = self.inputs.agents.members.get(&self.inputs.me);
+            me.and_then(|me| me.expect)
+                .map_or(0, |expect| expect.get().into())
         } else {
             recorded.map_or(0, |size| size.voters)
         };

@@ -153,6 +153,6 @@ fn draining_note(hosts: &[HostState]) -> Option<Problem> {
         "{} {verb} draining, so clients are not sent there",
         list(&names)
     );
-    let fix = "to put a drained host back in service, run `chronik-agent drain --cancel` on it";
+    let fix = "a drain for a restart ends by itself; otherwise, to put a drained host back in service, run `chronik-agent drain --cancel` on it";
     Some(Problem::note(Code::HostDraining, only_host(&names), message).with_fix(fix))
 }

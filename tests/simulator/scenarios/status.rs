@@ -347,7 +347,22 @@ impl Run {
             return Ok(());
         }
 
-        if is_clean(status) {
+        // Clients miss a service even if all its hosts were taken out on purpose.
+        let is_out =
+            |host: &HostIndex| matches!(self.last_event(*host), Some(Event::Drain | Event::Leave));
+        let knows_service = status.hosts.iter().any(|host| !host.services.is_empty());
+        let mut rest = status.clone();
+        if knows_service && self.serving.iter().all(is_out) {
+            rest.problems
+                .retain(|it| it.code != Code::EndpointUnavailable);
+            if status.health != Health::Degraded || rest.problems.len() == status.problems.len() {
+                let detail = "no host offers the service";
+                return Err(violation(Property::FaultIsShown, observer, detail, status));
+            }
+            rest.health = Health::Healthy;
+        }
+
+        if is_clean(&rest) {
             return Ok(());
         }
         Err(violation(Property::NoFalseAlarm, observer, "", status))

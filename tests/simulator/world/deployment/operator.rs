@@ -97,7 +97,17 @@ impl Deployment {
             && self
                 .voters()
                 .into_iter()
-                .all(|it| self.has_agent(it) && self.assess(it).health == Health::Healthy)
+                .all(|it| self.has_agent(it) && self.needs_no_repair(it))
+    }
+
+    /// The backups keep failing while the operator cannot bring their store back.
+    fn needs_no_repair(&mut self, host: HostIndex) -> bool {
+        let status = self.assess(host);
+        let mut problems = status.problems.iter().filter(|problem| problem.degrades);
+        let lacks_only_backups = self.operator.is_store_lost
+            && status.health == Health::Degraded
+            && problems.all(|problem| problem.code.concerns_only_backups());
+        status.health == Health::Healthy || lacks_only_backups
     }
 
     pub(crate) fn has_intact_voter(&self) -> bool {
