@@ -25,4 +25,5 @@ pub(crate) mod server_driver;
 mod state_dir;
 mod succession;
 mod systemd;
+mod user_events;
 mod watchdog;

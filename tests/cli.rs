@@ -8,6 +8,7 @@ pub(crate) mod remedies;
 mod silent_mistakes;
 mod status;
 mod tables;
+mod wait;
 
 use std::{
     fs,

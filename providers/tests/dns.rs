@@ -508,6 +508,32 @@ async fn name_blocked_by_a_dns_filter_fails_the_poll() {
 }
 
 #[tokio::test]
+async fn finds_both_families_of_a_host_and_of_an_srv_target() {
+    let server = FaultNameServer::start();
+
+    for (name, addrs) in [
+        ("dual", [GOOD_ADDR, "[fd00::1]:7946"]),
+        ("_dual._udp", ["10.9.0.1:7001", "[fd00::1]:7001"]),
+    ] {
+        let found = discover_once(&server.spec(name)).await;
+
+        assert_eq!(found, Ok(seeds(&addrs, GOOD_TTL, NO_WARNINGS)), "{name}");
+    }
+}
+
+#[tokio::test]
+async fn service_without_a_target_is_empty_and_one_whose_target_is_gone_is_absent() {
+    let server = FaultNameServer::start();
+
+    let not_offered = discover_once(&server.spec("_none._udp")).await;
+    assert_eq!(not_offered, Ok(seeds(&[], GOOD_TTL, NO_WARNINGS)));
+
+    let gone = discover_once(&server.spec("_gone._udp")).await;
+    let message = "no target of _gone._udp.bad.test. has an address: nxdomain.bad.test. does not exist (NXDOMAIN)";
+    assert_eq!(gone, absence(message));
+}
+
+#[tokio::test]
 async fn drops_srv_record_with_port_0() {
     let server = FaultNameServer::start();
 

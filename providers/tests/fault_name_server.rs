@@ -4,7 +4,7 @@
 use std::{
     collections::BTreeSet,
     io::{Read, Write},
-    net::{TcpListener, UdpSocket},
+    net::{Ipv6Addr, TcpListener, UdpSocket},
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -158,6 +158,10 @@ fn faulty_reply(
             NO_ERROR,
             &[target_at("good", 0), target("good")],
         ),
+        ("none", SRV) => reply(query, id(query), NO_ERROR, &[record(SRV, &[0; 7])]),
+        ("dual", SRV) => reply(query, id(query), NO_ERROR, &[target_at("dual", 7001)]),
+        ("dual", AAAA) => reply(query, id(query), NO_ERROR, &[v6()]),
+        ("gone", SRV) => reply(query, id(query), NO_ERROR, &[target("nxdomain")]),
         ("foreign", A) => reply(query, id(query), NO_ERROR, &[unrelated_record(), v4()]),
         ("blocked", A) => reply(query, id(query), NO_ERROR, &[record(A, &[0, 0, 0, 0])]),
         (ttl, A) if ttl.starts_with("ttl-") => {
@@ -217,6 +221,10 @@ fn reply(query: &[u8], id: u16, flags: u16, records: &[Vec<u8>]) -> FaultServerR
 
 fn v4() -> Vec<u8> {
     record(A, &[10, 9, 0, 1])
+}
+
+fn v6() -> Vec<u8> {
+    record(AAAA, &Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, 1).octets())
 }
 
 /// Returns an address record for a name that was not queried (the root).

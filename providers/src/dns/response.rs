@@ -367,4 +367,27 @@ mod tests {
             );
         }
     }
+
+    #[test]
+    fn only_a_complete_empty_response_without_proof_or_error_is_lame() {
+        use ResponseCode::{NXDomain, NoError};
+        let address = || vec![a_record(QUERIED, "10.0.0.1", 1)];
+
+        for (case, code, answers, authorities, is_truncated, is_lame) in [
+            ("nothing", NoError, vec![], vec![], false, true),
+            ("an address", NoError, address(), vec![], false, false),
+            ("an SOA", NoError, vec![], vec![soa()], false, false),
+            ("NXDOMAIN", NXDomain, vec![], vec![], false, false),
+            ("truncated", NoError, vec![], vec![], true, false),
+        ] {
+            let mut message = Message::query().into_response();
+            message.metadata.response_code = code;
+            message.metadata.truncation = is_truncated;
+            message.answers = answers;
+            message.authorities = authorities;
+            let response = DnsResponse::from_message(message).unwrap();
+
+            assert_eq!(reject_lame(response).is_err(), is_lame, "{case}");
+        }
+    }
 }

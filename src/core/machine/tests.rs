@@ -1,5 +1,9 @@
 //! Tests of the combined gossip and bootstrap machine: what bootstrap learns about peers, and what API readers see.
 
+mod cluster;
+mod seats;
+mod trust;
+
 use std::time::Duration;
 
 use rand::RngExt as _;

@@ -718,3 +718,6 @@ fn format_elapsed(since: Instant, now: Instant) -> String {
     let seconds = now.saturating_duration_since(since).as_secs().max(1);
     humantime::format_duration(Duration::from_secs(seconds)).to_string()
 }
+
+#[cfg(test)]
+mod tests;

@@ -279,3 +279,82 @@ fn spread_time(me: &Member, tag: Option<&str>) -> Result<Duration, SendRefused> 
         Ok(GOSSIP_TIME)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use tokio::sync::oneshot;
+
+    use super::*;
+    use crate::{http::fixture, notice::user_event::UserEvent};
+
+    #[test]
+    fn larger_record_needs_longer_to_spread_until_it_has_no_room() {
+        let snapshot = fixture::snapshot(7);
+        let me = snapshot.myself().unwrap();
+        let time_at = |size: usize| {
+            let mut tag = "x".repeat(size - RECORD_MARGIN);
+            while encoded_size(me, &tag) + RECORD_MARGIN > size {
+                tag.pop();
+            }
+            spread_time(me, Some(&tag)).ok()
+        };
+
+        assert_eq!(spread_time(me, None).ok(), Some(GOSSIP_TIME));
+        assert_eq!(time_at(MAX_RUMOUR), Some(GOSSIP_TIME));
+        assert_eq!(time_at(MAX_RUMOUR + 1), Some(FETCH_TIME));
+        assert_eq!(time_at(MAX_METADATA), Some(FETCH_TIME));
+        assert_eq!(time_at(MAX_METADATA + 1), None);
+    }
+
+    #[tokio::test]
+    async fn run_that_begins_is_the_only_one_that_a_restart_does_not_repeat() {
+        let dir = tempfile::tempdir().unwrap();
+        let handle = Arc::unwrap_or_clone(fixture::api().0.handle);
+        let mut task = UserEventTask::open(dir.path().to_owned(), Vec::new(), handle);
+        task.record
+            .pending
+            .extend([run("a", 1), run("a", 2), run("b", 1)]);
+
+        let PendingRun {
+            handler, received, ..
+        } = run("a", 1);
+        let (reply, _stored) = oneshot::channel();
+        task.handle_request(UserEventRequest::BeginRun {
+            handler,
+            received,
+            reply,
+        })
+        .await;
+
+        let stored = UserEventRecord::load(dir.path(), fixture::id(1)).pending;
+        let stored = stored
+            .iter()
+            .map(|run| (run.handler.as_str(), run.received.event.ltime));
+        assert_eq!(Vec::from_iter(stored), [("a", 2), ("b", 1)]);
+    }
+
+    fn run(handler: &str, ltime: u64) -> PendingRun {
+        let event = UserEvent {
+            name: "deploy".to_owned(),
+            payload: String::new(),
+            ltime,
+        };
+        PendingRun {
+            handler: handler.to_owned(),
+            received_ms: 0,
+            received: ReceivedEvent {
+                sender: fixture::id(2),
+                sender_name: "node-2".parse().unwrap(),
+                event,
+            },
+        }
+    }
+
+    fn encoded_size(me: &Member, tag: &str) -> usize {
+        let mut metadata = Metadata::clone(&me.metadata);
+        ReservedTag::Events.write(&mut metadata.tags, Some(tag));
+        gossip::encode(&metadata).map_or(MAX_METADATA + 1, |bytes| bytes.len())
+    }
+}

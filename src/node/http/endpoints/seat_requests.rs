@@ -73,3 +73,38 @@ pub(super) fn explain(api: &Api, reason: &NoPeers) -> Problem {
 pub(super) fn unavailable(detail: impl Into<String>) -> Problem {
     Problem::new(StatusCode::SERVICE_UNAVAILABLE, detail)
 }
+
+#[cfg(test)]
+mod tests {
+    use std::{cell::Cell, future::ready};
+
+    use super::*;
+    use crate::http::fixture;
+
+    #[tokio::test]
+    async fn request_is_repeated_only_during_a_ballot_and_only_for_three_seconds() {
+        let (api, ..) = fixture::api();
+
+        for (refusal, refusals, expected) in [
+            (NoPeers::Agreeing, 2, (true, 3)),
+            (NoPeers::Agreeing, 61, (false, 61)),
+            (NoPeers::NoQuorum, 2, (false, 1)),
+        ] {
+            let requests = Cell::new(0);
+            let answer = after_ballot(&api, || {
+                requests.set(requests.get() + 1);
+                ready(if requests.get() > refusals {
+                    Ok(())
+                } else {
+                    Err(HandleError::Refused(refusal.clone()))
+                })
+            });
+
+            assert_eq!(
+                (answer.await.is_ok(), requests.get()),
+                expected,
+                "{refusal}"
+            );
+        }
+    }
+}

@@ -226,6 +226,40 @@ mod tests {
         }
     }
 
+    #[test]
+    fn refusal_names_the_user_and_the_fix() {
+        let other_server = Refusal::NotServerUser {
+            user: User::Id(1002),
+            server_user: SERVER,
+        };
+
+        for (refusal, cause, fix) in [
+            (
+                Refusal::UnknownUser,
+                "the agent cannot tell which user asks",
+                "--http-token-file",
+            ),
+            (
+                Refusal::NotOperator(User::Id(1002)),
+                "user 1002 may not make this change",
+                "as root or as the agent's user",
+            ),
+            (
+                Refusal::NotOperator(User::Hidden),
+                "a user outside the agent's user namespace may not",
+                "--http-token-file",
+            ),
+            (
+                other_server,
+                "user 1002 may not report for the server, because user 1001 made",
+                "delete /state/user and restart",
+            ),
+        ] {
+            let text = refusal.explain(Path::new("/state/user"));
+            assert!(text.starts_with(cause) && text.contains(fix), "{text}");
+        }
+    }
+
     fn caller(user: User) -> Caller {
         Caller {
             user,

@@ -87,7 +87,10 @@ impl UserCheck {
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
+    use std::{
+        fs,
+        net::{TcpListener, TcpStream},
+    };
 
     use super::*;
 
@@ -103,5 +106,34 @@ mod tests {
         fs::create_dir(&dir).unwrap();
         users.remember(0).await;
         assert_eq!(UserCheck::load(dir).server_user.get(), Some(&1001));
+    }
+
+    #[tokio::test]
+    async fn own_connection_and_any_on_the_unix_socket_are_an_operators() {
+        let temp = tempfile::tempdir().unwrap();
+        let users = UserCheck::load(temp.path().to_owned());
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let server = listener.local_addr().unwrap();
+        let stream = TcpStream::connect(server).unwrap();
+        let client = stream.local_addr().unwrap();
+        let elsewhere = ([127, 0, 0, 2], client.port()).into();
+
+        for (peer, expected) in [
+            (
+                ApiPeer::Tcp { client, server },
+                (User::Id(users.agent_user), true),
+            ),
+            (
+                ApiPeer::Tcp {
+                    client: elsewhere,
+                    server,
+                },
+                (User::Unknown, false),
+            ),
+            (ApiPeer::Unix { uid: Some(1001) }, (User::Id(1001), true)),
+        ] {
+            let caller = users.identify(peer).await;
+            assert_eq!((caller.user, caller.is_operator), expected, "{peer:?}");
+        }
     }
 }

@@ -357,3 +357,137 @@ pub(super) fn finding(handle: &Handle, code: &Code) -> Option<String> {
         None => Some(message.clone()),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use chronik_rules::planner::Verdict;
+
+    use super::*;
+    use crate::http::fixture;
+
+    #[test]
+    fn request_waits_for_a_verdict_and_then_for_the_planners_reason_about_this_host() {
+        let (api, ..) = fixture::api();
+        let reason = || ask(&api, "patching").unwrap().reason;
+        assert_eq!(
+            reason().as_deref(),
+            Some("no agent reports that the cluster has a quorum")
+        );
+
+        for (node, code, fix, expected) in [
+            ("node-1", Code::TurnWaiting, None, Some("(why)")),
+            (
+                "node-1",
+                Code::TurnWaiting,
+                Some("(fix)"),
+                Some("(why); (fix)"),
+            ),
+            ("node-2", Code::TurnWaiting, None, None),
+            ("node-1", Code::TurnOverdue, None, None),
+        ] {
+            set_finding(&api, node, &code, fix);
+
+            assert_eq!(reason().as_deref(), expected, "{node} {code:?}");
+        }
+    }
+
+    #[test]
+    fn request_that_the_planner_refuses_fails_with_its_reason() {
+        let (api, ..) = fixture::api();
+        set_finding(&api, "node-1", &Code::TurnWaiting, None);
+        ask(&api, "patching").unwrap();
+
+        set_finding(&api, "node-1", &Code::TurnRefused, Some("(fix)"));
+
+        assert_eq!(ask(&api, "patching").unwrap_err(), "(why); (fix)");
+    }
+
+    #[test]
+    fn second_client_is_told_about_the_first_until_that_releases_its_request() {
+        for (first, expected) in [
+            (DRAIN_OWNER, DRAINED),
+            (
+                "patching",
+                "\"patching\" has asked for this host's turn first; if that client is gone, run \
+                 `chronik-agent maintenance release`",
+            ),
+        ] {
+            let (api, ..) = fixture::api();
+            ask(&api, first).unwrap();
+
+            assert_eq!(
+                ask(&api, "second").unwrap().reason.as_deref(),
+                Some(expected)
+            );
+
+            release(&api.handle, Some(first));
+            assert_eq!(
+                ask(&api, "second").unwrap().owner.as_deref(),
+                Some("second")
+            );
+        }
+    }
+
+    #[test]
+    fn granted_turn_is_suspended_without_a_verdict_unless_the_server_is_down() {
+        for (state, expected) in [
+            (LocalServerState::Up, Some(NEEDED)),
+            (LocalServerState::Down, None),
+        ] {
+            let (api, ..) = fixture::api();
+            let operator = &api.handle.operator;
+            ask(&api, "patching").unwrap();
+            let drain_began = now() - Duration::from_secs(5);
+            operator.turns.turn.update(|turn| {
+                turn.observe_seat(fixture::id(1), "node-1", true, true, drain_began);
+                let is_server_needed = false;
+                turn.request(turn.ask().cloned().unwrap(), is_server_needed, now());
+            });
+            assert!(operator.turns.turn().is_granted("patching"));
+
+            operator.repair.update(|it| it.server_health.state = state);
+
+            assert_eq!(ask(&api, "patching").unwrap().reason.as_deref(), expected);
+        }
+    }
+
+    fn ask(api: &Api, owner: &str) -> Result<TurnStatus, String> {
+        let server = Server {
+            has_driver: true,
+            worst_cost: None,
+        };
+        let ask = Ask {
+            owner: owner.to_owned(),
+            purpose: Purpose::Restart,
+            timeout: Duration::from_secs(600),
+            until: turn::Until::Released,
+        };
+        request_restart(&api.handle, server, &ask, false)
+    }
+
+    fn set_finding(api: &Api, node: &str, code: &Code, fix: Option<&str>) {
+        let finding = Finding {
+            code: code.as_str().to_owned(),
+            degrades: false,
+            node: Some(node.to_owned()),
+            message: "(why)".to_owned(),
+            fix: fix.map(str::to_owned),
+        };
+        let verdict = Verdict {
+            author: fixture::id(1),
+            cluster_version: None,
+            members: Vec::new(),
+            is_writable: true,
+            commit_age_ms: None,
+            data_tolerance: None,
+            replaceable: None,
+            findings: vec![finding],
+            next: None,
+        };
+
+        let repair = &api.handle.operator.repair;
+        repair.update(|it| it.verdict.current = Some((verdict, now())));
+    }
+}

@@ -129,3 +129,43 @@ impl Turns {
             .update(|turn| defragmenter.update_turn(turn, is_server_needed, now));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use chronik_os::clock::now;
+
+    use crate::{api::server_launch::LaunchReport, http::fixture};
+
+    #[test]
+    fn launch_report_counts_for_ten_seconds() {
+        let (api, ..) = fixture::api();
+        let turns = &api.handle.operator.turns;
+        let start = now();
+        let facts_after = |milliseconds| {
+            let at = start + Duration::from_millis(milliseconds);
+            let report = turns.auto_replace_report(at);
+            (
+                turns.is_supervised(at),
+                turns.launch_counter(at),
+                report.has_safe_settings,
+                report.is_copy_unconfirmed,
+            )
+        };
+        assert_eq!(facts_after(0), (false, None, false, false));
+
+        let report = LaunchReport {
+            counter: Some(7),
+            has_replacement_settings: true,
+            is_copy_unconfirmed: true,
+            ..LaunchReport::default()
+        };
+        turns
+            .server
+            .send_modify(|server| server.handle_report(report, start));
+
+        assert_eq!(facts_after(9_999), (true, Some(7), true, true));
+        assert_eq!(facts_after(10_000), (false, None, false, false));
+    }
+}

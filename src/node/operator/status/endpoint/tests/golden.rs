@@ -1,5 +1,7 @@
 //! Compares the status of many situations with `tests/golden/status.txt`. `UPDATE_PAGES=1` rewrites that file.
 
+mod variants;
+
 use std::fmt::Write as _;
 
 use chronik_core::{
@@ -276,6 +278,11 @@ impl Case {
     }
 
     fn status(self) -> ClusterStatus {
+        let (api, snapshot) = self.into_agent();
+        status(&api, &snapshot)
+    }
+
+    fn into_agent(self) -> (Api, Snapshot) {
         let Self {
             mut snapshot,
             verdict,
@@ -336,7 +343,7 @@ impl Case {
             .operator
             .repair
             .update(|it| it.absent.unmanaged.listening.extend(listening));
-        status(&api, &snapshot)
+        (api, snapshot)
     }
 }
 
@@ -598,52 +605,9 @@ fn recovered() -> Recovered {
 fn status_matches_the_golden_file() {
     let mut text = String::new();
     for (name, case) in cases().into_iter().chain(cases_with_one_cause()) {
-        let ClusterStatus {
-            health,
-            summary,
-            writable,
-            failures_tolerated,
-            view,
-            voters,
-            problems,
-            ..
-        } = case.status();
-        let servers: Vec<_> = voters.iter().map(|it| it.server).collect();
-        writeln!(text, "# {name}\n{health:?}: {summary}").unwrap();
-        writeln!(
-            text,
-            "{servers:?}, writable {writable:?}, tolerates {failures_tolerated:?}, partial {}",
-            view.partial
-        )
-        .unwrap();
-        for it in problems {
-            let labels: Vec<_> = [Some(it.code), it.cause, it.node]
-                .into_iter()
-                .flatten()
-                .collect();
-            writeln!(
-                text,
-                "{} {}: {}",
-                if it.degrades { "Problem" } else { "Note" },
-                labels.join(" "),
-                it.message
-            )
-            .unwrap();
-            text.extend(
-                it.next_action
-                    .map(|next| format!("  Next: {} at {}\n", next.action, next.due)),
-            );
-            text.extend(it.fix.map(|fix| format!("  Fix: {fix}\n")));
-        }
+        write_status(&mut text, name, case.status());
     }
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/golden/status.txt");
-    if std::env::var_os("UPDATE_PAGES").is_some() {
-        std::fs::write(path, &text).unwrap();
-    }
-    assert!(
-        std::fs::read_to_string(path).unwrap() == text,
-        "rerun with UPDATE_PAGES=1, and review the difference"
-    );
+    assert_golden("status.txt", &text);
 }
 
 #[test]
@@ -663,4 +627,56 @@ fn voter_that_fails_after_it_got_the_right_key_is_not_blamed_for_its_key() {
 
     assert!(blames_the_key(false));
     assert!(!blames_the_key(true));
+}
+
+fn write_status(text: &mut String, name: &str, status: ClusterStatus) {
+    let ClusterStatus {
+        health,
+        summary,
+        writable,
+        failures_tolerated,
+        view,
+        voters,
+        problems,
+        ..
+    } = status;
+    let servers: Vec<_> = voters.iter().map(|it| it.server).collect();
+    writeln!(text, "# {name}\n{health:?}: {summary}").unwrap();
+    writeln!(
+        text,
+        "{servers:?}, writable {writable:?}, tolerates {failures_tolerated:?}, partial {}",
+        view.partial
+    )
+    .unwrap();
+    for it in problems {
+        let labels: Vec<_> = [Some(it.code), it.cause, it.node]
+            .into_iter()
+            .flatten()
+            .collect();
+        writeln!(
+            text,
+            "{} {}: {}",
+            if it.degrades { "Problem" } else { "Note" },
+            labels.join(" "),
+            it.message
+        )
+        .unwrap();
+        text.extend(
+            it.next_action
+                .map(|next| format!("  Next: {} at {}\n", next.action, next.due)),
+        );
+        text.extend(it.fix.map(|fix| format!("  Fix: {fix}\n")));
+    }
+}
+
+#[track_caller]
+fn assert_golden(file: &str, text: &str) {
+    let path = format!("{}/../../tests/golden/{file}", env!("CARGO_MANIFEST_DIR"));
+    if std::env::var_os("UPDATE_PAGES").is_some() {
+        std::fs::write(&path, text).unwrap();
+    }
+    assert!(
+        std::fs::read_to_string(path).unwrap() == text,
+        "rerun with UPDATE_PAGES=1, and review the difference"
+    );
 }

@@ -1,0 +1,36 @@
+//! Tests that a user event reaches another agent.
+
+use crate::support::{
+    process::{AgentProcess, STEP_TIMEOUT, run},
+    wait::poll_until,
+};
+
+#[test]
+fn event_of_another_member_arrives_once() {
+    let receiver = AgentProcess::start(&["--profile", "local"]);
+    let myself = receiver.get("/v1/self").json();
+    let seed = myself["addr"].as_str().unwrap();
+    let sender = AgentProcess::start(&["--profile", "local", "--join", seed]);
+    for agent in [&receiver, &sender] {
+        assert_eq!(run(["wait", "--for=members=2", &agent.http_flag()]).code, 0);
+    }
+
+    for name in ["first-deploy", "second-deploy"] {
+        assert_eq!(run(["event", name, &sender.http_flag()]).code, 0);
+    }
+
+    let (notices, _) = poll_until(STEP_TIMEOUT, || {
+        let notices = receiver.get("/v1/notices").body;
+        if notices.contains("second-deploy") {
+            Ok(notices)
+        } else {
+            Err(notices)
+        }
+    });
+    let mentions = |name| notices.matches(name).count();
+    assert_eq!(
+        mentions("first-deploy"),
+        mentions("second-deploy"),
+        "{notices}"
+    );
+}
