@@ -184,7 +184,8 @@ fn process_that_awaits_the_data_keeps_no_descriptor_of_its_caller() {
     poll_until(TIMEOUT, || {
         caller.is_finished().then_some(()).ok_or_else(String::new)
     });
-    assert!(caller.join().unwrap().status.success());
+    let ended = caller.join().unwrap();
+    assert!(ended.status.success(), "{ended:?}");
 }
 
 #[test]

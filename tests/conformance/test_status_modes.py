@@ -132,6 +132,7 @@ def voter_is_stopped(deployment):
     voter = deployment.voters[1]
     voter.kill()
     deployment.check_fault("voter_failed")
+    assert not deployment.asker.run("chronik-agent health --for replicated").ok
     deployment.fix("voter_failed", f"start the agent on {name(voter)}")
     voter.start()
 

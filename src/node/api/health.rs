@@ -100,7 +100,7 @@ impl HealthEvidence {
             problems.extend(driverless_problems(&self.status, what));
         }
         problems.extend(progress_problems(&self.status, what));
-        if what == HealthCheck::CaughtUp && self.status.copies.is_none() {
+        if !what.is_readiness() && self.status.copies.is_none() {
             problems.extend(down_voter_problems(&self.status));
         }
 

@@ -174,7 +174,14 @@ async fn take_seat(client: &Client, dir: &Path) -> Result<Answer, CliError> {
             joining: !peers.create,
             ..report_of_data(dir, Some(identity))
         };
-        let _: Peers = client.post_slow("/v1/peers", &report).await?;
+        let mut recorded: Result<Peers, _> = client.post_slow("/v1/peers", &report).await;
+        // The seat or the creator has changed since the answer, so the caller must ask again.
+        if let Err(ClientError::Refused { status, .. }) = &mut recorded
+            && *status == 409
+        {
+            *status = 503;
+        }
+        recorded?;
 
         if let Some(start) = start
             && report.joining
