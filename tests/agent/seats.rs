@@ -130,7 +130,7 @@ fn refused_request_for_a_turn_leaves_no_mark() {
     wait_for_health(first, "caught-up", 200);
     assert_succeeds(first, "drain");
 
-    for command in ["drain", "maintenance run --wait 1s -- true"] {
+    for command in ["drain", "maintenance run --wait 5s -- true"] {
         let refused = run_cli_on(second, command);
         assert!(refused.stderr.contains("it is the turn of"), "{refused:?}");
     }

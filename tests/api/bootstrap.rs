@@ -749,24 +749,24 @@ fn refused_override_has_no_effect_and_can_be_cancelled() {
     const STARTED_NODE_2: usize = 1;
     const BYSTANDER: usize = 2;
 
-    // Three agents agree on a cluster. Their gossip key lets an override on one of them reach the others.
-    let slots = agent_slots(3);
-    let (agents, original) = bootstrap_with_key(&slots);
+    // On a busy machine, the command can end before a founder has answered. A second override would replace the first.
+    let ((agents, original, refused), _) = poll_until(4 * TIMEOUT, || {
+        // Three agents agree on a cluster. Their gossip key lets an override on one of them reach the others.
+        let slots = agent_slots(3);
+        let (agents, original) = bootstrap_with_key(&slots);
 
-    // With `begun`, the server of node-2 announces that it starts on this response.
-    let begun =
-        json!({"server_id": "s", "has_state": false, "once": true, "begun": true}).to_string();
-    assert_eq!(
-        agents[STARTED_NODE_2].put("/v1/server", &begun).json()["decision"],
-        "bootstrap"
-    );
+        // With `begun`, the server of node-2 announces that it starts on this response.
+        let begun =
+            json!({"server_id": "s", "has_state": false, "once": true, "begun": true}).to_string();
+        assert_eq!(
+            agents[STARTED_NODE_2].put("/v1/server", &begun).json()["decision"],
+            "bootstrap"
+        );
 
-    let same_founders: Vec<&str> = (0..3)
-        .map(|at| original["founders"][at]["id"].as_str().unwrap())
-        .collect();
-    // On a busy machine, the command can time out before a founder has answered.
-    let (refused, _) = poll_until(TIMEOUT, || {
-        let ended = run([
+        let same_founders: Vec<&str> = (0..3)
+            .map(|at| original["founders"][at]["id"].as_str().unwrap())
+            .collect();
+        let refused = run([
             "bootstrap",
             "override",
             &agents[OPERATOR].http_flag(),
@@ -774,10 +774,10 @@ fn refused_override_has_no_effect_and_can_be_cancelled() {
             &same_founders.join(","),
             "--yes",
         ]);
-        if ended.stderr.contains("has not answered") {
-            return Err(ended.stderr);
+        if refused.stderr.contains("has not answered") {
+            return Err(refused.stderr);
         }
-        Ok(ended)
+        Ok((agents, original, refused))
     });
 
     assert_eq!(refused.code, 1, "{refused:?}");

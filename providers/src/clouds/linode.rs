@@ -15,6 +15,7 @@ use super::{
     token::{ApiToken, TokenSource},
 };
 use crate::{
+    host_state::HostState,
     registration::Registration,
     spec::{
         error::SpecError,
@@ -50,6 +51,8 @@ const ADDRESS_TYPES: [(&str, &str); 5] = [
 ];
 /// Number of Linodes whose addresses are requested at once.
 const CONCURRENT_REQUESTS: usize = 8;
+/// Number of stopped Linodes whose addresses are requested. The oldest come first, because they hold up a bootstrap.
+const MAX_STOPPED_LOOKUPS: usize = 32;
 
 #[derive(Clone)]
 struct Linode {
@@ -159,8 +162,15 @@ impl Cloud for Linode {
         let url = api.url(&["v4", "linode", "instances"], &[("page_size", "500")]);
         let pages = filtered_api.pages::<Machines>(url).await?;
 
-        let machines = Vec::from_iter(pages.into_iter().flat_map(|page| page.data));
+        let (mut machines, mut stopped): (Vec<_>, Vec<_>) = pages
+            .into_iter()
+            .flat_map(|page| page.data)
+            .partition(|machine| HostState::of(Self::PROVIDER, &machine.status).may_run());
+        stopped.sort_by(|one, other| one.created.cmp(&other.created));
+
         let mut listing = Listing::default();
+        listing.stopped = stopped.len().saturating_sub(MAX_STOPPED_LOOKUPS);
+        machines.extend(stopped.into_iter().take(MAX_STOPPED_LOOKUPS));
 
         // The addresses of each Linode take a request of their own.
         for batch in machines.chunks(CONCURRENT_REQUESTS) {

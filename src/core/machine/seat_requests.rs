@@ -63,6 +63,7 @@ impl Machine {
         } else {
             RecordAs::Report
         };
+        let was_joining = self.voters.succession.is_joining();
         self.voters
             .succession
             .present(identity.filter(|_identity| has_data), now);
@@ -74,6 +75,10 @@ impl Machine {
             None => {}
         }
         if !has_data || !self.bootstrap.is_about_to_create() {
+            // Until the caller records this report, the one from before the start would stand for a loss of the data.
+            if was_joining {
+                self.server_attests(report, now);
+            }
             return Ok(record_as);
         }
 

@@ -81,6 +81,11 @@ impl Succession {
         seating.check_joining(ordinal, self.is_undecided())
     }
 
+    /// Returns true if the local server was started empty, and has not reported since.
+    pub(crate) fn is_joining(&self) -> bool {
+        self.intent.server.joins_as.is_some()
+    }
+
     /// Checks that the presented data may start on this host.
     pub(crate) fn check_presented(
         &self,

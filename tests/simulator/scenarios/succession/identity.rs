@@ -337,6 +337,31 @@ fn joiner_that_loses_its_disk_unreported_does_not_reuse_its_ordinal_or_displace_
     );
 }
 
+/// The agent checks a report and records it in two steps, and ballots may run between them.
+#[test]
+fn joiner_that_has_written_nothing_keeps_its_ordinal_while_its_report_is_recorded() {
+    let host = FOUNDERS[0];
+    let mut group = with_data(default_group(0));
+    let first = join(&mut group, host).unwrap();
+    let mut report = SeatReport {
+        report: server_report(&group, host, Data::Absent),
+        identity: None,
+        is_start: false,
+    };
+    report.report.unwritten = true;
+
+    let world = &mut group.cluster.world;
+    let checked = world.drive_machine(host, |machine, now| {
+        machine.check_report(report.clone(), now)
+    });
+    checked.unwrap();
+    group.run_for(10 * SECOND);
+    send(&mut group, host, report).unwrap();
+    group.run_for(10 * SECOND);
+
+    assert_eq!(place(&look(&mut group, host).unwrap()), place(&first));
+}
+
 #[test]
 fn no_cluster_is_created_beside_a_joiner_until_that_says_that_it_is_empty() {
     let [joiner, others @ ..] = FOUNDERS;
