@@ -832,6 +832,13 @@ impl Bootstrap {
         claim.is_some_and(|claim| claim.cluster_id == cluster_id)
     }
 
+    /// Returns true if the last reports of both nodes are about the data of one server.
+    pub(crate) fn report_same_server(&self, one: NodeId, other: NodeId) -> bool {
+        let state = self.paxos.replicated_state();
+        let claims = state.data_claim_of(one).zip(state.data_claim_of(other));
+        claims.is_some_and(|(one, other)| one.is_same_server(other))
+    }
+
     /// Returns what this agent remembers about starting its server in this cluster.
     pub(crate) fn start_history(&self, cluster_id: ClusterId) -> Option<&StartHistory> {
         self.paxos.record().start_history(cluster_id)

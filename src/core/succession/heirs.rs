@@ -112,8 +112,14 @@ impl Policy<'_> {
             return None;
         }
 
+        // Such data belongs to that holder's seat, even while the holder still seems alive.
+        let has_holders_data = |host: &Member| {
+            let mut seats = self.seats.occupied();
+            seats.any(|seat| self.bootstrap.report_same_server(seat.holder, host.id))
+        };
         let host = self.unseated_hosts().find(|host| {
             self.is_full(&host.id)
+                && !has_holders_data(host)
                 && seeks_vote(host)
                 && ReservedTag::Held.of(&host.tags).is_none()
                 && Notes::of(host).refusal.is_none()

@@ -412,6 +412,27 @@ fn data_from_before_the_agents_takes_the_seat_of_a_host_without_any() {
     }
 }
 
+/// The holder may have just died. Its seat and that of an evicted voter would then leave no quorum.
+#[test]
+fn data_of_a_holder_that_seems_alive_takes_no_other_seat() {
+    let holder = FOUNDERS[0];
+    let mut group = default_group(0);
+    let newcomer = group.launch(1)[0];
+    group.run_for(20 * SECOND);
+    report(&mut group, holder, Data::Present);
+    let before = look(&mut group, holder).unwrap();
+
+    let same_server = SeatReport {
+        report: server_report(&group, holder, Data::Present),
+        identity: None,
+        is_start: false,
+    };
+    send(&mut group, newcomer, same_server).unwrap();
+    group.run_for(30 * SECOND);
+
+    assert_eq!(look(&mut group, holder), Ok(before));
+}
+
 #[test]
 fn stray_files_do_not_take_the_seat_of_a_joiner() {
     let joiner = FOUNDERS[0];
