@@ -216,12 +216,17 @@ def test_linode(cloud):
     # The client takes the size of later pages from the first one, which must therefore be full.
     cloud.page_size = 500
     cloud.machines[2:2] = [Machine(number, None, running=False) for number in range(100, 600)]
+    instances = list(client.linode.instances(Instance.tags == "consul"))
     result = {
         address.address: (str(instance.id), instance.region.id)
-        for instance in client.linode.instances(Instance.tags == "consul")
+        for instance in instances
         if instance.status == "running"
         for address in instance.ips.ipv4.private
     }
+    # The agent also requests the addresses of 32 stopped Linodes: the first ones, as the mock lists no creation times.
+    stopped = [instance for instance in instances if instance.status != "running"]
+    for instance in stopped[:32]:
+        assert instance.ips is not None
     assert_agent_agrees(cloud, result)
     cloud.rotate()
     with pytest.raises(ApiError) as refused:
