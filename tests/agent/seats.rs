@@ -1,6 +1,6 @@
 //! Tests the route and the commands with which a server gets its seat and its peers.
 
-use std::{process::Command, thread, time::Duration};
+use std::{net::TcpListener, process::Command, thread, time::Duration};
 
 use serde_json::{Value, json};
 
@@ -246,6 +246,32 @@ fn host_goes_only_while_most_copies_stay() {
     dirs[2].file("data", "");
     wait_for_health(&spare, "caught-up", 200);
     assert_succeeds(first, "wait --for caught-up");
+    assert_succeeds(second, "leave --for-good");
+}
+
+#[test]
+fn creator_stays_while_the_other_copies_have_no_check() {
+    let founders = start_founders();
+    let [first, second, third] = &founders;
+    let _dirs = create_cluster([first, second, third]);
+    let _spare = start_spare(first);
+
+    let refused = run_cli_on(first, "leave --for-good");
+
+    assert!(refused.stderr.contains("--endpoint-check"), "{refused:?}");
+    assert_succeeds(first, "maintenance run --wait 20s -- true");
+}
+
+#[test]
+fn creator_goes_once_the_checks_of_the_other_copies_pass() {
+    let server = TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoint = format!("--endpoint=data={}", server.local_addr().unwrap());
+    let founders = start_founders_with(&[&endpoint, "--endpoint-check=data=tcp"]);
+    let [first, second, third] = &founders;
+    let _dirs = create_cluster([first, second, third]);
+    let _spare = start_spare(first);
+    assert_succeeds(first, "wait --for caught-up");
+
     assert_succeeds(first, "leave --for-good");
 }
 

@@ -83,6 +83,11 @@ pub fn usable_endpoints(member: &Member) -> Endpoints {
     endpoints
 }
 
+/// Returns true if the member announces the result of any check.
+pub fn has_check(member: &Member) -> bool {
+    !results_of(member).is_empty()
+}
+
 /// Returns true if the member announces that a check of one of its endpoints fails.
 pub fn has_failing_check(member: &Member) -> bool {
     results_of(member)

@@ -32,6 +32,11 @@ pub enum MustStay {
     LastCopy,
     #[error("too few other hosts have a complete copy of the data: {0}")]
     CopyNeeded(Incomplete),
+    #[error(
+        "this host may have the last complete copy, because the other servers count as full from their first file: \
+         give their agents an --endpoint-check that passes only once the server has caught up"
+    )]
+    CopiesUnchecked,
     #[error("one host goes at a time, and {0}")]
     OtherGoing(Incomplete),
     #[error("the voters have yet to agree that this host goes")]
@@ -71,6 +76,8 @@ pub struct Holder {
     /// True if its agent has refused its server's last request because of the data.
     pub is_refused: bool,
     pub has_failing_check: bool,
+    /// True if its server may still be copying: a launcher has reported its first file, and its agent has no check.
+    pub may_be_partial: bool,
     pub going: Option<Going>,
 }
 
@@ -107,9 +114,20 @@ impl Copies {
             return Ok(());
         }
 
-        let Some(gap) = self.gap(host.id) else {
-            return Ok(());
-        };
+        if let Some(gap) = self.gap(host.id) {
+            self.check_gap(host, going, gap)?;
+        }
+        let has_certain_copy = others().any(|other| other.is_complete() && !other.may_be_partial);
+        if going == Going::Permanently && !has_certain_copy {
+            return Err(MustStay::CopiesUnchecked);
+        }
+        Ok(())
+    }
+
+    /// Checks that the full holder `host` may go although another seat has no complete copy.
+    fn check_gap(&self, host: &Holder, going: Going, gap: Incomplete) -> Result<(), MustStay> {
+        let others = || self.holders.iter().filter(|other| other.id != host.id);
+
         if !others().any(|other| other.is_live && other.is_reported) {
             return Err(MustStay::LastCopy);
         }
@@ -194,7 +212,7 @@ mod tests {
     use super::*;
 
     /// The first holder asks. `+` is complete, `e` empty, `d` down, `r` refused, `c` failing its check, `t` in its turn, `l` leaving,
-    /// `u` full without a report of its own, and `_` a vacant seat.
+    /// `u` full without a report of its own, `p` possibly partial, and `_` a vacant seat.
     #[test]
     fn host_goes_only_while_most_copies_stay_and_no_other_goes() {
         let in_turn = || Incomplete::InTurn("1".to_owned());
@@ -222,6 +240,11 @@ mod tests {
             ("+cc++", both(Err(MustStay::CopyNeeded(failing())))),
             ("+t+++", both(Err(MustStay::OtherGoing(in_turn())))),
             ("el+++", both(Err(MustStay::OtherGoing(leaving())))),
+            ("+p+", both(Ok(()))),
+            ("epp", both(Ok(()))),
+            ("+pp", [Ok(()), Err(MustStay::CopiesUnchecked)]),
+            ("ppp", [Ok(()), Err(MustStay::CopiesUnchecked)]),
+            ("+dppp", [Ok(()), Err(MustStay::CopiesUnchecked)]),
             ("+e+++", [Ok(()), Err(MustStay::OtherGoing(empty()))]),
             (
                 "+_+++",
@@ -262,6 +285,7 @@ mod tests {
             is_reported: state != 'e' && state != 'u',
             is_refused: state == 'r',
             has_failing_check: state == 'c',
+            may_be_partial: state == 'p',
             going: match state {
                 't' => Some(Going::Temporarily),
                 'l' => Some(Going::Permanently),

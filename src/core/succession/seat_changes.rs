@@ -48,6 +48,7 @@ impl CreatorFacts<'_> {
             };
             if content != seat.content {
                 seat.content = content;
+                seat.is_copied = !is_creating && (seat.is_copied || content == Content::Joining);
                 seat.former.take_if(|_former| content == Content::Full);
                 return 0;
             }

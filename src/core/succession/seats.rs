@@ -64,6 +64,11 @@ pub(super) struct Seat {
     #[n(6)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) going: Option<Going>,
+    /// True once a launcher has started a server empty on this seat. A launcher reports data from its first file on.
+    #[n(7)]
+    #[cbor(default)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_copied: bool,
 }
 
 /// A host without a seat that has the data of the member with this `ordinal`.
@@ -146,6 +151,7 @@ impl Seat {
             content: Content::Unknown,
             former: None,
             going: None,
+            is_copied: false,
         }
     }
 
@@ -403,6 +409,8 @@ impl Seats {
                     *seat = Seat {
                         ip: voter.ip.or(seat.ip),
                         former: seat.former,
+                        // The voter may bring this seat's volume.
+                        is_copied: voter.is_copied || seat.is_copied,
                         ..voter
                     };
                 }

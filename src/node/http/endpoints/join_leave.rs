@@ -90,8 +90,12 @@ pub(crate) async fn leave_for_good(State(api): State<Api>) -> Result<Response, P
         .ok();
 
     if let Err(reason) = answer {
+        let remedy = match reason {
+            MustStay::CopiesUnchecked => "",
+            _ => ": repeat the command once `chronik-agent health --for caught-up` passes",
+        };
         return Err(Problem::conflict(&format!(
-            "{reason}; the agent keeps running: repeat the command once `chronik-agent health --for caught-up` passes"
+            "{reason}; the agent keeps running{remedy}"
         )));
     }
     retirement.is_final = true;

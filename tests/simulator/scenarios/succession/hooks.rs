@@ -10,7 +10,7 @@ use std::{
 
 use chronik_core::{
     membership::ReservedTag,
-    succession::{Asker, DataIdentity, Going, SeatReport, digest},
+    succession::{Asker, DataIdentity, Going, MustStay, SeatReport, digest},
 };
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 
@@ -43,6 +43,38 @@ fn refresh_waits_for_a_copy_of_two_hours() {
 }
 
 #[test]
+fn refresh_of_a_server_that_copies_in_place_ends_if_it_has_a_check() {
+    for seed in seed_count::selected("REFRESH_SEEDS", 9) {
+        let result = Refresh::in_place(seed, Recipe::FirstFileAndCheck, None).run();
+
+        assert_eq!(result, Ok(()), "seed {seed}");
+    }
+}
+
+#[test]
+fn last_certain_copy_stays_while_the_others_have_no_check() {
+    for seed in seed_count::selected("REFRESH_SEEDS", 6) {
+        let mut refresh = Refresh::in_place(seed, Recipe::FirstFile, None);
+
+        assert_eq!(refresh.run(), Err(Violation::Stuck), "seed {seed}");
+        let is_held = |index| {
+            let list = &refresh.group.cluster.world.machine(index).roster().list;
+            list.check_going(Going::Permanently) == Err(MustStay::CopiesUnchecked)
+        };
+        assert!(refresh.hosts.keys().copied().any(is_held), "seed {seed}");
+    }
+}
+
+#[test]
+fn check_catches_a_first_file_that_counts_as_a_copy() {
+    let mutant = Some(Mutant::ForgetsFirstFile);
+    let loses_data =
+        |seed| Refresh::in_place(seed, Recipe::FirstFile, mutant).run() == Err(Violation::NoCopy);
+
+    assert!((0..6).any(loses_data));
+}
+
+#[test]
 fn checks_catch_each_mutant() {
     for (mutant, violation) in [
         (Mutant::SkipsBallot, Violation::TwoGoing),
@@ -60,12 +92,26 @@ enum Mutant {
     SkipsBallot,
     /// A server reports data before it has copied any.
     TakesAgentForCopy,
+    /// The seat does not record that a launcher fills it.
+    ForgetsFirstFile,
+}
+
+/// How the agent learns that a server has its copy.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Recipe {
+    /// The server's script reports it.
+    Report,
+    /// A launcher reports the first file of a copy that is written in place.
+    FirstFile,
+    /// The same, and an endpoint check fails until the copy is complete.
+    FirstFileAndCheck,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Violation {
     TwoGoing,
     TooFewCopies,
+    NoCopy,
     Stuck,
 }
 
@@ -105,6 +151,7 @@ struct Refresh {
     rng: StdRng,
     mutant: Option<Mutant>,
     order: Order,
+    recipe: Recipe,
     group: Group,
     hosts: BTreeMap<HostIndex, Host>,
     /// The old hosts that the group has not begun to terminate.
@@ -140,12 +187,22 @@ impl Refresh {
             crashes: rng.random_range(0..4),
             rng,
             mutant,
+            recipe: Recipe::Report,
             group,
             hosts: hosts.into(),
             old: FOUNDERS.into(),
             launched: 0,
             copy_times,
             terminated: Vec::new(),
+        }
+    }
+
+    /// Every copy outlasts the replacement of a host.
+    fn in_place(seed: u64, recipe: Recipe, mutant: Option<Mutant>) -> Self {
+        Self {
+            recipe,
+            copy_times: vec![200 * SECOND; 3],
+            ..Self::new(seed, mutant)
         }
     }
 
@@ -182,6 +239,9 @@ impl Refresh {
 
         // A host counts as going until its successor has the data.
         let staying = copies.clone().filter(|host| !is_going(host)).count();
+        if self.recipe == Recipe::FirstFile {
+            return (staying > 0).ok_or(Violation::NoCopy);
+        }
         if staying < 2 && copies.filter(is_going).count() > 1 {
             return Err(Violation::TwoGoing);
         }
@@ -312,10 +372,21 @@ impl Refresh {
         }
     }
 
-    /// Follows `chronik-agent peers`, with a directory that has data once the copy is complete.
+    /// Follows `chronik-agent peers`.
     fn advance_server(&mut self, index: HostIndex) {
         let now = self.now();
         let host = *self.host(index);
+        let reports_early =
+            self.recipe != Recipe::Report || self.mutant == Some(Mutant::TakesAgentForCopy);
+
+        if self.recipe == Recipe::FirstFileAndCheck {
+            let result = match host.disk {
+                Disk::Full(_) => "data=passing",
+                Disk::Empty | Disk::Copying(..) => "data=failing",
+            };
+            let machine = self.group.cluster.world.machine_mut(index).unwrap();
+            machine.set_tag(ReservedTag::Checks, Some(result), now);
+        }
 
         match host.disk {
             Disk::Empty => {
@@ -324,7 +395,7 @@ impl Refresh {
                 let answer = world.drive_machine(index, |machine, now| {
                     machine.ask_for_peers(Asker::Launcher, now)
                 });
-                if is_sent && answer.is_ok() {
+                if is_sent && answer.is_ok() && self.report_start(index) {
                     let end = now + self.copy_times.pop().unwrap();
                     self.host(index).disk = Disk::Copying(identity(&mut self.group, index), end);
                 }
@@ -332,7 +403,7 @@ impl Refresh {
             Disk::Copying(identity, end) if end <= now => {
                 self.host(index).disk = Disk::Full(identity)
             }
-            Disk::Copying(..) if self.mutant != Some(Mutant::TakesAgentForCopy) => {}
+            Disk::Copying(..) if !reports_early => {}
             Disk::Copying(identity, _) | Disk::Full(identity) => {
                 let has_reported = host.has_reported || self.report(index, Some(identity));
                 self.host(index).has_reported = has_reported;
@@ -350,6 +421,20 @@ impl Refresh {
             report: server_report(&self.group, index, data),
             identity,
             is_start: false,
+        };
+        send(&mut self.group, index, report).is_ok()
+    }
+
+    /// Returns true once an empty server may start.
+    fn report_start(&mut self, index: HostIndex) -> bool {
+        if self.recipe == Recipe::Report || self.mutant == Some(Mutant::ForgetsFirstFile) {
+            return true;
+        }
+
+        let report = SeatReport {
+            report: server_report(&self.group, index, Data::Absent),
+            identity: Some(identity(&mut self.group, index)),
+            is_start: true,
         };
         send(&mut self.group, index, report).is_ok()
     }
