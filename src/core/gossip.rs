@@ -25,6 +25,7 @@ mod leave;
 mod member_query;
 mod members;
 mod net;
+mod offer;
 #[cfg(test)]
 mod outdated_release_tests;
 mod output;

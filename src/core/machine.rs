@@ -51,7 +51,7 @@ use crate::{
     },
     counters::Counters,
     discovery::{self, Discovery, ProviderSeeds},
-    gossip::{Dial, DialError, Event, ExchangeId, Gossip, JoinId, KeysId, Peer, Transmit},
+    gossip::{Dial, DialError, Event, ExchangeId, Gossip, JoinId, KeysId, Peer, Stamp, Transmit},
     membership::{Member, Membership, ReservedTag},
     membership_rpc::{MembershipRpc, RpcDispatch},
     mode::VoterSource,
@@ -324,6 +324,16 @@ impl Machine {
     /// Contacts `addrs` immediately, and retries each until an agent responds there.
     pub fn join(&mut self, addrs: impl IntoIterator<Item = SocketAddr>, now: Instant) -> JoinId {
         self.gossip.join(addrs, now)
+    }
+
+    /// See [`Gossip::offer_record`].
+    pub fn offer_record(&mut self, now: Instant) -> Option<Stamp> {
+        self.gossip.offer_record(now)
+    }
+
+    /// See [`Gossip::handle_neighbour_closed`].
+    pub fn handle_neighbour_closed(&mut self, neighbour: Peer, now: Instant) {
+        self.gossip.handle_neighbour_closed(neighbour, now);
     }
 
     /// Starts a graceful leave by sending a leave message to the other members.
@@ -655,7 +665,11 @@ impl Machine {
                 self.refresh_tracker.force_refresh();
                 self.events.push_back(event);
             }
-            Event::JoinEnded(..) | Event::ChangeKeys(_) | Event::KeysAnswered(..) | Event::Left => {
+            Event::JoinEnded(..)
+            | Event::RecordAccepted(_)
+            | Event::ChangeKeys(_)
+            | Event::KeysAnswered(..)
+            | Event::Left => {
                 self.events.push_back(event);
             }
         }

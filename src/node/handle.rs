@@ -11,7 +11,12 @@ mod request_methods;
 pub(crate) mod server_metrics;
 pub(crate) mod user_event_link;
 
-use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Instant};
+use std::{
+    collections::BTreeSet,
+    net::SocketAddr,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use chronik_core::{
     bootstrap::{
@@ -41,6 +46,9 @@ pub use self::{
 /// The reply channel for a command that must be persisted. `R` is the error type if the command is rejected.
 pub type Reply<T, R = !> = oneshot::Sender<Result<T, HandleError<R>>>;
 
+/// Time after which a record is offered to other members.
+const OFFER_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// A request to the agent's event loop.
 #[derive(Debug)]
 pub enum Command {
@@ -50,6 +58,11 @@ pub enum Command {
         addrs: Vec<SocketAddr>,
         /// The outcome for each address, sent once all attempts have finished.
         reply: oneshot::Sender<Vec<JoinOutcome>>,
+    },
+    /// Send this agent's record, with its latest tags, to a few members.
+    OfferRecord {
+        /// Sent once one has taken it, or at once if there is no other member.
+        reply: oneshot::Sender<()>,
     },
     /// Record the local server's id and whether it has data. When repeated, this serves as the server's heartbeat.
     Attest {
@@ -402,6 +415,16 @@ impl Handle {
     pub async fn join(&self, addrs: Vec<SocketAddr>) -> Result<Vec<JoinOutcome>, Stopped> {
         self.send_command(|reply| Command::Join { addrs, reply })
             .await
+    }
+
+    /// Returns once another member has this agent's latest tags, or at once if there is none.
+    pub(crate) async fn hand_record_over(&self) -> Result<(), Stopped> {
+        loop {
+            let offer = self.send_command(|reply| Command::OfferRecord { reply });
+            if let Ok(result) = tokio::time::timeout(OFFER_TIMEOUT, offer).await {
+                return result;
+            }
+        }
     }
 
     /// Tells the agent the local server's id and whether it has data. When repeated, this serves as the server's

@@ -12,6 +12,7 @@ pub(crate) mod host_costs;
 mod hosts;
 pub(crate) mod invariants;
 pub(crate) mod member_views;
+mod neighbour;
 pub(crate) mod network;
 pub(crate) mod plain_foca;
 mod process;
@@ -29,7 +30,7 @@ use std::{
 
 use chronik_core::{
     bootstrap::NodeRecord,
-    gossip::{DialError, Event, Gossip, Timing, Transmit},
+    gossip::{DialError, Event, Gossip, Peer, Timing, Transmit},
     membership::Metadata,
     node::ClusterName,
     succession::{Participation, SuccessionRecord},
@@ -91,6 +92,8 @@ struct SimHost {
     decided_index: u64,
     /// Time of the host's next wake-up. Later wake-ups still in the queue are ignored.
     next_wake: Option<Instant>,
+    /// The member to which the agent keeps a connection.
+    neighbour: Option<Peer>,
     /// Time of the host's last activity.
     awake_at: Option<Instant>,
     /// Set once the host has sent something that it has not persisted; it then crashes at the end of the turn. Only
@@ -205,6 +208,7 @@ impl Simulation {
             seen_index: 0,
             decided_index: 0,
             next_wake: None,
+            neighbour: None,
             awake_at: None,
             crash_after_turn: false,
             meter: CostMeter::default(),
@@ -364,6 +368,7 @@ impl Simulation {
                     self.hosts[node].meter.answered = answer.is_ok().then_some(exchange);
                 }
             }
+            SimEvent::NeighbourClosed(_, neighbour) => self.close_connection(node, neighbour),
             SimEvent::Wake(_) => return self.wake(node),
             SimEvent::Heartbeat(_, scheduled_boot) => {
                 return self.send_heartbeat(node, scheduled_boot);
@@ -431,6 +436,7 @@ impl Simulation {
                 Event::ChangeKeys(change) => gossip.change_keys(change),
                 Event::BootstrapMessage(..)
                 | Event::JoinEnded(..)
+                | Event::RecordAccepted(_)
                 | Event::KeysAnswered(..)
                 | Event::DuplicateId { .. }
                 | Event::ForeignLife(_)
@@ -456,6 +462,7 @@ impl Simulation {
         for dial in dials {
             self.open_stream(node, dial);
         }
+        self.follow_neighbour(node);
         self.schedule_wake(node, due);
         let host = &mut self.hosts[node];
         if left | std::mem::take(&mut host.crash_after_turn) {

@@ -6,7 +6,7 @@ use std::{
     collections::{BTreeSet, VecDeque},
     net::SocketAddr,
     sync::Arc,
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use super::{
@@ -361,6 +361,10 @@ impl GossipComponents {
             Action::Probe => self
                 .timers
                 .bring_forward(|event| self.swim.is_probe(event), now),
+            Action::SkipProbe => {
+                probe_schedule::schedule_next_probe(&mut self.timers, Duration::ZERO, &context)
+            }
+            Action::SpreadLeave(leave) => self.spread_leave(leave, &mut out, now),
             Action::Apply(members, dissemination) => self.swim.apply_all(members, dissemination),
             Action::AddMember(member) => self.add_member(member),
             Action::Relay(member) => self.relay(member, &mut out, now),
@@ -675,7 +679,10 @@ impl GossipComponents {
         }
 
         if self.should_forward(&rumour) {
-            self.swim.broadcast(&rumour.encode());
+            match &rumour {
+                Rumour::Left(leave) => self.spread_leave(**leave, &mut out, now),
+                _ => self.swim.broadcast(&rumour.encode()),
+            }
         }
 
         let context = gossip_context!(self, now);
@@ -903,6 +910,19 @@ impl GossipComponents {
         self.anti_entropy
             .relay()
             .push(id, is_newcomer, &context, out);
+    }
+
+    /// Relays a leave message in a large cluster. Like a record, it is gossiped too if delivery is unreliable, or if the
+    /// quorum depends on it.
+    fn spread_leave(&mut self, leave: LeaveMessage, out: &mut Vec<Action>, now: Instant) {
+        let id = leave.peer().id;
+        let context = gossip_context!(self, now);
+        let is_relayed = self.swim.size() > MAX_UNRELAYED_SIZE
+            && self.anti_entropy.relay().push_leave(id, &context, out);
+
+        if !is_relayed || !self.detector.is_delivery_reliable() || self.members.is_voter(&id) {
+            self.swim.broadcast(&Rumour::Left(leave.into()).encode());
+        }
     }
 
     pub(super) fn wants_record(&self, owner: NodeId, stamp: Stamp) -> bool {

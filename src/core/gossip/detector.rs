@@ -15,6 +15,7 @@ mod extra_probe;
 mod flapping;
 mod link_rtt;
 mod local_health;
+mod neighbour;
 mod one_way_link;
 mod pause_check;
 mod peer_requested_probe;
@@ -73,8 +74,8 @@ use crate::{membership::MemberStatus, node::NodeId};
 
 /// Number of members that must ignore a request for an indirect probe for its failure to start a sweep.
 const MIN_SILENT_HELPERS: u32 = 2;
-/// Number of probe periods without any message that count as a silence. Each period normally brings two.
-const SILENT_PERIODS: u32 = 3;
+/// Number of probes without any message that count as a silence.
+const SILENT_PROBES: u32 = 3;
 /// Number of open probes and suspicions at which a sweep pauses, and other nodes' declarations are left to it. Each
 /// suspicion sends packets until it ends.
 const MAX_PENDING: usize = 96;
@@ -99,7 +100,7 @@ fn max_pending(context: &GossipContext<'_>) -> usize {
 }
 
 fn silent_since(context: &GossipContext<'_>) -> Option<Instant> {
-    let shortest = context.timing.probe_period * SILENT_PERIODS;
+    let shortest = context.timing.time_for_probes(SILENT_PROBES);
     let last_contact = context.members.last_contact()?;
     (context.now >= last_contact + shortest).then_some(last_contact)
 }
@@ -1148,6 +1149,28 @@ impl Detector {
     ) {
         self.extra_probes
             .start(with, ProbePurpose::MakeContact, context, out);
+    }
+
+    /// Probes a member outside the schedule, because its process may have exited. One whose address is already known not
+    /// to reach it is left to the regular probes.
+    pub(super) fn check_for_crash(
+        &mut self,
+        target: Peer,
+        context: &GossipContext<'_>,
+        out: &mut Vec<Action>,
+    ) {
+        if self.one_way.is_unreachable(&target.id) {
+            return;
+        }
+
+        self.extra_probes.forget_if_expired(&target.id);
+        self.extra_probes
+            .start(target, ProbePurpose::DetectFailure, context, out);
+    }
+
+    /// Returns the target of the next regular probe.
+    pub(super) fn next_target(&self, context: &GossipContext<'_>) -> Option<Peer> {
+        probe_schedule::probe_target(self.probes.consecutive_failures(), context)
     }
 
     /// Retries or ends the probe with the given target and number, if it is still unanswered.

@@ -11,7 +11,7 @@ use super::{
     encoding::tcp_messages::Request,
     identity::{
         peer::Peer,
-        signed_record::{GenerationProof, LeaveMessage},
+        signed_record::{GenerationProof, LeaveMessage, Stamp},
     },
     output::{Event, JoinId, KeysId},
     swim::{member::MemberState, message::MessageType, timer::SwimTimer},
@@ -26,6 +26,10 @@ use crate::node::NodeId;
 pub(super) enum Action {
     /// Starts the next probe immediately.
     Probe,
+    /// Postpones the next probe to the next period, because this one has no target.
+    SkipProbe,
+    /// Passes a new leave message on to other members.
+    SpreadLeave(LeaveMessage),
     /// Applies member states to the SWIM engine.
     Apply(Vec<MemberState>, Dissemination),
     /// Adds a newly discovered member unless the member table is full, and gossips it unless the rumour queue is full.
@@ -199,6 +203,8 @@ pub(super) enum DialPurpose {
     SyncEntries,
     /// The last record and the leave message of this node.
     Handover,
+    /// This version of this node's record, for which a client waits.
+    Offer(Stamp),
     /// A bootstrap protocol message.
     Bootstrap,
     /// A keyring request to the given member.

@@ -14,6 +14,7 @@ use super::{
     inter_component_action::Action,
     output::Event,
     read_only_context::GossipContext,
+    sync::relay::MAX_UNRELAYED_SIZE,
     timer_queue::{TimerDelay, TimerEvent},
 };
 use crate::signing::SignatureWithKey;
@@ -21,12 +22,12 @@ use crate::signing::SignatureWithKey;
 /// Number of gossip rounds in which a leaving node repeats its leave message. With three recipients per round, five
 /// rounds reach about a dozen members, who pass the message on in a larger cluster.
 const LEAVE_ROUNDS: u8 = 5;
-/// The round in which the leave message is sent directly to members a second time.
+/// The round in which the leave message is sent directly to members a second time, unless the relay carries it.
 const RESEND_ROUND: u8 = 2;
-/// Maximum number of members that are sent the leave message directly. The rest learn it through gossip.
+/// Maximum number of members that are sent the leave message directly. The others pass it on to the rest.
 const MAX_DIRECT_RECIPIENTS: usize = 128;
-/// Number of members that get the last record over TCP, in case some are down or leaving too.
-const HANDOVER_RECIPIENTS: usize = 3;
+/// Number of members that get a record over TCP, in case some are down or leaving too.
+pub(super) const HANDOVER_RECIPIENTS: usize = 3;
 /// Number of rounds between two attempts at that, while nobody has answered.
 const HANDOVER_INTERVAL: u8 = 3;
 /// The round at which a node gives up on that. It stays within the time that a stopping agent has.
@@ -71,7 +72,8 @@ pub(super) fn run_round(
         return;
     }
 
-    if round == RESEND_ROUND {
+    let is_relayed = has_handed_over && context.size() > MAX_UNRELAYED_SIZE;
+    if round == RESEND_ROUND && !is_relayed {
         send_directly(context, rng, out);
     }
     if !has_handed_over && round % HANDOVER_INTERVAL == HANDOVER_INTERVAL - 1 {

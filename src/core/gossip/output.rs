@@ -7,6 +7,7 @@ use std::{
 
 use bytes::Bytes;
 
+use super::Stamp;
 use crate::{
     node::{Epoch, NodeId},
     wire::{KeyChange, MemberKeys, PacketId},
@@ -82,6 +83,8 @@ pub enum Event {
     ChangeKeys(KeyChange),
     /// A keyring request has finished. Holds every member's response or error.
     KeysAnswered(KeysId, Vec<MemberKeys>),
+    /// A member has taken this version of this node's record, after `offer_record`.
+    RecordAccepted(Stamp),
     /// The leave message has been disseminated, so the process may exit.
     Left,
     /// Another process has run with this node's key, and this node's state directory has no record of that run. The
@@ -105,7 +108,7 @@ impl std::fmt::Debug for Transmit {
     }
 }
 
-/// A period of at least three probe periods in which this node has heard from nobody.
+/// A period in which this node has heard from nobody, despite several probes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Silence {
     /// The start of the period.

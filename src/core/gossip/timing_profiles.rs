@@ -7,15 +7,18 @@ use crate::backoff::Backoff;
 /// The intervals and timeouts of the gossip protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timing {
-    /// Interval between probes, each of one member. Cluster-wide detection takes half a period until the probe, another
-    /// period until the suspicion starts, and then the suspicion timeout.
+    /// Interval between probes that are answered, each of one member. Detecting a silent host takes half a period until
+    /// the probe, `probe_deadline` until the suspicion starts, and then the suspicion timeout.
     pub probe_period: Duration,
+    /// Time after which an unanswered probe has failed. The next probe then follows at once, so a node that meets loss or
+    /// failures probes at this interval. It is at most the probe period.
+    pub probe_deadline: Duration,
     /// Timeout for a direct ack, until the failure detector has measured enough round trips to derive its own. It
     /// covers the p99 round-trip time plus at least 60 ms of scheduling delay in virtual machines. It is at most a
-    /// third of the probe period, so that indirect acks arrive in time.
+    /// third of the probe deadline, so that indirect acks arrive in time.
     pub probe_rtt: Duration,
     /// How long a suspected member has to refute before it is declared failed, once other members have confirmed the
-    /// suspicion. This plus one probe period must exceed any pause that should not count as a failure.
+    /// suspicion. This plus the probe deadline must exceed any pause that should not count as a failure.
     ///
     /// Unlike in SWIM and memberlist, it does not grow with the cluster, because the suspect is notified directly
     /// instead of through gossip.
@@ -48,10 +51,11 @@ pub const REAPED_AFTER: Duration = Duration::from_secs(24 * 60 * 60);
 
 impl Timing {
     /// The profile for one data centre. It tolerates a process stall of about a second (300 + 800 ms) and a host outage
-    /// of about half a second (300 + 400 ms). All members learn of an unresponsive host after about a second.
+    /// of about half a second (300 + 400 ms). All members learn of an unresponsive host within two seconds.
     /// Shorter values detect it sooner, but declare briefly paused processes failed.
     pub const LAN: Self = Self {
-        probe_period: Duration::from_millis(300),
+        probe_period: Duration::from_secs(1),
+        probe_deadline: Duration::from_millis(300),
         probe_rtt: Duration::from_millis(100),
         suspicion: Duration::from_millis(800),
         unreached: Duration::from_millis(400),
@@ -67,6 +71,7 @@ impl Timing {
     /// The profile for a single host: like the LAN profile but faster, for round trips well below a millisecond.
     pub const LOCAL: Self = Self {
         probe_period: Duration::from_millis(200),
+        probe_deadline: Duration::from_millis(200),
         probe_rtt: Duration::from_millis(60),
         suspicion: Duration::from_millis(600),
         gossip_period: Duration::from_millis(50),
@@ -78,6 +83,7 @@ impl Timing {
     /// The profile for several data centres, with round trips of up to 300 ms and packet loss.
     pub const WAN: Self = Self {
         probe_period: Duration::from_secs(2),
+        probe_deadline: Duration::from_secs(2),
         probe_rtt: Duration::from_millis(600),
         suspicion: Duration::from_secs(8),
         // Routes between data centres take seconds to recover.
@@ -102,17 +108,19 @@ impl Timing {
     }
 
     /// Returns how long a node must receive no messages at all before it considers itself cut off from the other
-    /// members. It is eight probe periods: even at 50% packet loss, so long a silence happens by chance only once in a
-    /// thousand.
-    ///
-    /// With a longer probe period than the profile's, it is as few as three, so that the quorum is not wrong for longer.
+    /// members. At least four probes and their retries fit into it, so packet loss rarely causes so long a silence.
     pub(super) fn isolation_timeout(&self) -> Duration {
-        (self.suspicion * 3).clamp(self.probe_period * 3, self.probe_period * 8)
+        self.probe_deadline * 8
+    }
+
+    /// Returns the time in which a node has sent this number of `probes` without an answer, counted from the last answer.
+    pub fn time_for_probes(&self, probes: u32) -> Duration {
+        self.probe_period + self.probe_deadline * probes.saturating_sub(1)
     }
 
     /// Returns the length of a process pause above which this node may have missed acks.
     pub fn stall(&self) -> Duration {
-        self.probe_period.max(Duration::from_millis(500))
+        self.probe_deadline.max(Duration::from_millis(500))
     }
 }
 
@@ -152,9 +160,10 @@ mod tests {
 
     /// The direct probe takes one round trip to time out, and an indirect probe takes two more.
     #[test]
-    fn indirect_ack_fits_in_probe_period() {
+    fn indirect_ack_arrives_before_the_probe_deadline() {
         for timing in [Timing::LOCAL, Timing::LAN, Timing::WAN] {
-            assert!(timing.probe_rtt * 3 <= timing.probe_period, "{timing:?}");
+            assert!(timing.probe_rtt * 3 <= timing.probe_deadline, "{timing:?}");
+            assert!(timing.probe_deadline <= timing.probe_period, "{timing:?}");
         }
     }
 }

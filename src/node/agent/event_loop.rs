@@ -25,6 +25,7 @@ use std::{
 };
 
 use chronik_core::{
+    gossip::Peer,
     machine::Machine,
     membership::standing,
     signing::NodeKey,
@@ -174,6 +175,7 @@ enum WakeReason {
     Request(Request),
     Update(SeedUpdate),
     DialCompleted(CompletedDial),
+    NeighbourClosed(Peer),
     WriteCompleted(Box<CompletedWrite>),
     SuccessionWritten(WrittenRecord),
     Probe(ProbeReport),
@@ -336,6 +338,7 @@ impl EventLoop {
             () = self.inputs.datagrams.readable() => WakeReason::Datagrams,
             Some(request) = self.inputs.requests.recv() => WakeReason::Request(request),
             Some(Ok(dial)) = self.tcp.in_flight.join_next() => WakeReason::DialCompleted(dial),
+            peer = self.tcp.neighbour.closed() => WakeReason::NeighbourClosed(peer),
             Some(command) = self.inputs.commands.recv() => WakeReason::Command(command),
             Some(message) = self.inputs.planner.recv() => WakeReason::Planner(Box::new(message)),
             Some(request) = self.inputs.peers.recv() => WakeReason::Peers(request),
@@ -449,6 +452,7 @@ impl EventLoop {
             WakeReason::DialCompleted(dial) => {
                 self.tcp.handle_completed_dial(dial, &mut self.machine, now)
             }
+            WakeReason::NeighbourClosed(peer) => self.machine.handle_neighbour_closed(peer, now),
             WakeReason::Update(update) => self.handle_provider_updates(update, now),
             WakeReason::WriteCompleted(written) => self.handle_write_result(*written, now),
             // A write of the voters that the agents agree on without a server has ended. A failed one is retried.

@@ -581,8 +581,8 @@ pub const FLAGS: &[Flag] = &[
     Flag {
         name: "probe-interval",
         arity: FlagArity::One("DURATION"),
-        help: "Time between this agent's probes, from 300ms, as in the `lan` profile, to 1s. A longer one saves traffic, \
-               and detects failures later",
+        help: "Time between this agent's probes, from 300ms to 1s, as in the `lan` profile. A shorter one detects a \
+               silent host sooner, with more traffic",
         default: None,
         set: |flags, given| {
             given.store_optional(

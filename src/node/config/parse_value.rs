@@ -178,7 +178,8 @@ pub(super) fn probe_interval(text: &str) -> Result<std::time::Duration, String> 
     let interval = humantime::parse_duration(text)
         .ok()
         .filter(|interval| (300..=1000).contains(&interval.as_millis()));
-    interval.ok_or_else(|| "is not a duration from 300ms to 1s: write 1s, for example".to_owned())
+    interval
+        .ok_or_else(|| "is not a duration from 300ms to 1s: write 500ms, for example".to_owned())
 }
 
 /// Parses `--server-timeout` and `--drain-time`.

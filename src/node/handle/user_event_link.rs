@@ -1,6 +1,6 @@
 //! Connects the task for user events to the API, the handlers and the event loop.
 
-use std::{io, sync::OnceLock, time::Duration};
+use std::{io, sync::OnceLock};
 
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -22,7 +22,7 @@ pub(crate) enum UserEventRequest {
     Send {
         name: String,
         payload: String,
-        reply: oneshot::Sender<Result<AcceptedEvent, SendRefused>>,
+        reply: oneshot::Sender<Result<UserEvent, SendRefused>>,
     },
     /// Record that a handler starts, so that a restart of the agent does not repeat the run.
     BeginRun {
@@ -30,14 +30,6 @@ pub(crate) enum UserEventRequest {
         received: ReceivedEvent,
         reply: oneshot::Sender<()>,
     },
-}
-
-/// An event that is stored and announced.
-#[derive(Debug)]
-pub(crate) struct AcceptedEvent {
-    pub(crate) event: UserEvent,
-    /// The time for which the peers still need this agent to get it.
-    pub(crate) spread_time: Duration,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -57,7 +49,7 @@ pub(crate) enum SendRefused {
 }
 
 impl UserEventLink {
-    /// Sends a valid event, and returns once this agent may stop.
+    /// Sends a valid event, and returns once it is stored and announced.
     pub(crate) async fn send(
         &self,
         name: String,
@@ -72,9 +64,7 @@ impl UserEventLink {
             payload,
             reply,
         };
-        let accepted = self.ask(request).await??;
-        tokio::time::sleep(accepted.spread_time).await;
-        Ok(accepted.event)
+        self.ask(request).await?
     }
 
     /// Fails if the agent is stopping. The run then stays pending for its next start.

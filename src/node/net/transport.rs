@@ -1,6 +1,8 @@
 //! Implements the gossip TCP transport. A connection carries a request and its response, each with a four-byte length
 //! prefix. If the response is a challenge or an identity, the next request follows on the same connection, because a load
 //! balancer would send a new one to another agent.
+//!
+//! The latest connection that has stayed silent is kept open, because it may be a neighbour's.
 
 use std::{
     io,
@@ -181,9 +183,10 @@ pub async fn accept(
     let mut failures = AcceptFailures::default();
     let mut connections = JoinSet::new();
     let mut idle = EvictionQueue::default();
+    let kept = watch::Sender::new(None);
 
     loop {
-        let (stream, from) = match listener.accept().await {
+        let (mut stream, from) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
                 failures.pause("a stream", &error).await;
@@ -208,26 +211,43 @@ pub async fn accept(
         let requests = requests.clone();
         let quotas = quotas.clone();
         let evicted = idle.register();
+        let kept = kept.clone();
         connections.spawn(async move {
             let _slot = slot;
-            let answered = answer(stream, from, requests, &quotas, evicted);
-            if let Err(error) = timeout(EXCHANGE_TIMEOUT, answered).await {
-                tracing::debug!(%from, %error, "TCP connection timed out");
+            let mut is_silent = true;
+            let answered = answer(
+                &mut stream,
+                from,
+                requests,
+                &quotas,
+                evicted,
+                &mut is_silent,
+            );
+            match timeout(EXCHANGE_TIMEOUT, answered).await {
+                Ok(()) => {}
+                Err(_) if is_silent => drop(kept.send_replace(Some(stream))),
+                Err(error) => tracing::debug!(%from, %error, "TCP connection timed out"),
             }
         });
     }
 }
 
-/// Answers the requests on one connection.
+/// Answers the requests on one connection. Clears `is_silent` when anything arrives.
 async fn answer(
-    mut stream: TcpStream,
+    stream: &mut TcpStream,
     from: SocketAddr,
     requests: mpsc::Sender<Request>,
     quotas: &TransportQuotas,
     evicted: oneshot::Receiver<()>,
+    is_silent: &mut bool,
 ) {
+    let first_request = async {
+        stream.readable().await.ok()?;
+        *is_silent = false;
+        read_start(stream).await
+    };
     let first = tokio::select! {
-        start = read_start(&mut stream) => start,
+        start = first_request => start,
         Ok(()) = evicted => None,
     };
     let Some(mut start) = first else {
@@ -236,7 +256,7 @@ async fn answer(
     };
 
     for _ in 0..MAX_REQUESTS {
-        let (frame, reservation) = read_request(&mut stream, start, from, quotas).await;
+        let (frame, reservation) = read_request(stream, start, from, quotas).await;
         let (reply, answered) = oneshot::channel();
         let request = Request {
             from,
@@ -250,7 +270,7 @@ async fn answer(
         }
 
         let Ok(response) = answered.await else { return };
-        if let Err(error) = write_response(&mut stream, &response).await {
+        if let Err(error) = write_response(stream, &response).await {
             return tracing::debug!(%from, %error, "answer not sent");
         }
         // Only a challenge, an identity or a list of hashes is followed by another request.
@@ -258,7 +278,7 @@ async fn answer(
             return;
         }
 
-        let Ok(Some(next)) = timeout(FOLLOW_UP_TIMEOUT, read_start(&mut stream)).await else {
+        let Ok(Some(next)) = timeout(FOLLOW_UP_TIMEOUT, read_start(stream)).await else {
             return;
         };
         start = next;

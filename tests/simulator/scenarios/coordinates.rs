@@ -7,6 +7,8 @@ use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 use crate::world::{HostIndex, Simulation, network::CoordinateForger};
 
+/// The number of probes after which the estimates are checked.
+const PROBES: u32 = 200;
 const SECOND: Duration = Duration::from_secs(1);
 /// Mean round-trip delay that the two hosts add to the network latency, in seconds.
 const HOST_DELAY_S: f64 = 0.0012;
@@ -57,11 +59,11 @@ fn sorted_relative_rtt_errors(world: &mut Simulation, nodes: &[HostIndex]) -> Ve
 
 /// Twenty nodes are 1 to 80 ms apart. An error of 0.15 means that an estimate is 15 % off the true round trip.
 #[test]
-fn rtt_estimates_converge_within_one_minute() {
+fn rtt_estimates_converge_within_200_probes() {
     for seed in 0..5 {
         let (mut world, nodes) = cluster_on_plane(seed);
 
-        world.run_for(60 * SECOND);
+        world.run_for(world.timing.probe_period * PROBES);
 
         let errors = sorted_relative_rtt_errors(&mut world, &nodes);
         let median = errors[errors.len() / 2];
@@ -100,7 +102,7 @@ fn false_coordinates_do_not_distort_other_nodes() {
                 false_coordinates: lies.clone(),
             });
 
-            world.run_for(60 * SECOND);
+            world.run_for(world.timing.probe_period * PROBES);
 
             let received = world.member(honest[0], liar).unwrap().coordinate;
             assert_eq!(

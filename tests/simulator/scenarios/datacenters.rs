@@ -114,7 +114,7 @@ fn failure_is_known_locally_at_lan_speed_and_everywhere_within_two_seconds() {
         let time_detection = |datacenters: usize, victim: usize, seed: u64| {
             let (mut world, sites) = settled_datacenters(datacenters, MEMBERS / datacenters, seed);
             // Each seed crashes the member at another phase of the probes.
-            world.run_for(SECOND / 50 * u32::try_from(seed).unwrap());
+            world.run_for(SECOND / 15 * u32::try_from(seed).unwrap());
 
             world.crash(victim);
             if is_host_down {

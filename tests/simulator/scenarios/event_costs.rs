@@ -4,6 +4,8 @@ mod overload;
 
 use std::time::Duration;
 
+use chronik_core::membership::MemberStatus;
+
 use super::{
     fleet::{Fleet, FleetEvent, SECOND},
     scale::cpu_time,
@@ -93,6 +95,31 @@ fn costs_among(size: u32, seed: u64) -> Vec<EventCost> {
         costs.push(cost);
     }
     costs
+}
+
+/// A rumour takes each member at least twelve packets of 200 bytes.
+#[test]
+fn leave_of_a_member_without_a_vote_costs_a_few_packets_and_reaches_all() {
+    let mut fleet = Fleet::grow_to(50, 0);
+    fleet.world.run_for(40 * SECOND);
+    let (&leaver, others) = fleet.hosts.split_last().unwrap();
+    let others = others.to_vec();
+
+    let (idle, _) = measure(&mut fleet, |fleet| fleet.world.run_for(3 * SECOND));
+    let (leave, _) = measure(&mut fleet, |fleet| {
+        fleet.world.leave(leaver);
+        fleet.world.run_for(3 * SECOND);
+    });
+
+    assert!(
+        fleet
+            .world
+            .all_report_status(&others, leaver, MemberStatus::Left)
+    );
+    assert!(
+        leave.mean[0] < idle.mean[0] + 1_400,
+        "{leave:?}, idle {idle:?}"
+    );
 }
 
 /// Returns the mean of several runs. When few hosts restart, chance decides how many of them choose the same seed.

@@ -53,7 +53,7 @@ fn detection_times(
     let one = |seed| {
         let (mut world, nodes) = settled_cluster(seed, count);
         // Use a different phase of the probe cycle for each seed.
-        world.run_for(Duration::from_millis(seed * 37));
+        world.run_for(Timing::LAN.probe_period.mul_f64(seed as f64 / seeds as f64));
         let (gone, others) = nodes.split_last().unwrap();
         end(&mut world, others, *gone);
         let known = world.run_until(20 * SECOND, |world| {
@@ -74,9 +74,9 @@ fn failures(world: &Simulation) -> Vec<ObservedStatusChange> {
 fn crash_is_detected_within_target_time() {
     for (count, seeds, max_median_s, max_worst_s) in [
         (2, 20, 1.0, 1.6),
-        (3, 20, 1.0, 1.6),
-        (10, 20, 0.45, 0.8),
-        (60, 9, 0.4, 0.9),
+        (3, 20, 0.25, 0.4),
+        (10, 20, 0.25, 0.4),
+        (60, 9, 0.25, 0.4),
     ] {
         let took = detection_times(count, seeds, |world, _, gone| world.crash(gone));
 
@@ -96,7 +96,7 @@ fn crash_is_detected_within_target_time() {
 #[test]
 fn unreachable_host_is_detected_within_target_time() {
     for (count, seeds, max_median_s, max_worst_s) in
-        [(3, 20, 1.0, 1.6), (10, 20, 1.0, 1.6), (60, 6, 1.3, 2.0)]
+        [(3, 20, 1.5, 2.0), (10, 20, 1.5, 2.0), (60, 6, 1.5, 2.0)]
     {
         let took = detection_times(count, seeds, |world, others, gone| {
             world.cut(others, &[gone])
@@ -114,8 +114,7 @@ fn unreachable_host_is_detected_within_target_time() {
     }
 }
 
-/// Old round-trip samples expire by count, not by age. If slow samples reduced the probe rate, they would linger for
-/// minutes.
+/// Slow round trips lengthen the probes' timeouts, and must not linger.
 #[test]
 fn detection_time_recovers_soon_after_overload() {
     let count = 10;
@@ -125,7 +124,7 @@ fn detection_time_recovers_soon_after_overload() {
         let (mut world, nodes) = settled_cluster(seed, count);
         let (&gone, others) = nodes.split_last().unwrap();
         // Each seed starts at another phase of the probes.
-        world.run_for(Duration::from_millis(seed * 37));
+        world.run_for(Duration::from_millis(seed * 100));
 
         // Moving the hosts apart slows their round trips, as an overload does.
         for distance_ms in [40.0, 80.0] {
@@ -148,9 +147,9 @@ fn detection_time_recovers_soon_after_overload() {
     }
 
     let measured = summarize("an unreachable host after an overload", took);
-    // In seconds. Without an overload, the limits are almost the same: 1.0 and 1.6.
-    assert!(measured.median <= 1.1, "{measured:?}");
-    assert!(measured.worst <= 1.6, "{measured:?}");
+    // In seconds. Without an overload, the limits are the same.
+    assert!(measured.median <= 1.5, "{measured:?}");
+    assert!(measured.worst <= 2.0, "{measured:?}");
 }
 
 /// Disconnects the last member for `lasts`, reconnects it, and runs for another 5 s.

@@ -1,4 +1,4 @@
-//! Simulates fleets in which some or all agents run with `--probe-interval 1s`.
+//! Simulates fleets in which some or all agents probe once a second, and the rest with `--probe-interval 300ms`, as 0.9.0 does.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::{
 const SECOND: Duration = Duration::from_secs(1);
 const FIRST_VOTER: HostIndex = 0;
 
-/// Three voters and their observers. The first `slow_members` probe once a second, and the rest as by default.
+/// Three voters and their observers. The first `slow_members` probe once a second, as by default, and the rest more often.
 #[derive(Debug, Clone, Copy)]
 struct Fleet {
     members: usize,
@@ -47,23 +47,13 @@ impl Fleet {
         fleets
     }
 
-    /// Returns the length of an outage that is too short for the first voter to be declared failed.
-    fn unnoticed_outage(self) -> Duration {
-        if self.slow_members == self.members {
-            SECOND
-        } else {
-            SECOND / 2
-        }
-    }
-
     fn start(self) -> (Simulation, Vec<HostIndex>) {
         let (mut world, hosts) = observers::cluster(self.members, self.seed);
-        let (slow_hosts, default_hosts) = hosts.split_at(self.slow_members);
+        let (slow_hosts, fast_hosts) = hosts.split_at(self.slow_members);
 
-        world.timing.probe_period = SECOND;
         world.start_all(slow_hosts);
-        world.timing = Timing::LAN;
-        world.start_all(default_hosts);
+        world.timing.probe_period = Timing::LAN.probe_deadline;
+        world.start_all(fast_hosts);
 
         // Each seed stops at another phase of the probes.
         world.run_for(40 * SECOND + Duration::from_millis(self.seed * 137));
@@ -74,13 +64,13 @@ impl Fleet {
 
 /// Holds whether none, some or all of the agents probe only once a second.
 #[test]
-fn crash_is_known_to_all_within_4_seconds() {
+fn crash_is_known_to_all_within_400_milliseconds() {
     for fleet in Fleet::all_mixes_of_probe_intervals() {
         let (mut world, hosts) = fleet.start();
         let (crashed, survivors) = hosts.split_last().unwrap();
 
         world.crash(*crashed);
-        world.run_for(4 * SECOND);
+        world.run_for(Duration::from_millis(400));
 
         assert!(
             world.all_report_status(survivors, *crashed, Failed),
@@ -91,13 +81,13 @@ fn crash_is_known_to_all_within_4_seconds() {
 
 /// Holds whether none, some or all of the agents probe only once a second.
 #[test]
-fn silent_host_is_known_to_all_within_6_seconds() {
+fn silent_host_is_known_to_all_within_3_seconds() {
     for fleet in Fleet::all_mixes_of_probe_intervals() {
         let (mut world, hosts) = fleet.start();
         let (silent, survivors) = hosts.split_last().unwrap();
 
         world.cut(survivors, &[*silent]);
-        world.run_for(6 * SECOND);
+        world.run_for(3 * SECOND);
 
         assert!(
             world.all_report_status(survivors, *silent, Failed),
@@ -145,7 +135,7 @@ fn tag_that_is_set_in_a_short_outage_spreads_soon_after_it() {
         world.drive_machine(FIRST_VOTER, |machine, now| {
             machine.set_tag(ReservedTag::Checks, Some("web=failing"), now);
         });
-        world.run_for(fleet.unnoticed_outage());
+        world.run_for(SECOND / 2);
         world.heal();
         world.run_for(4 * SECOND);
 
@@ -154,5 +144,45 @@ fn tag_that_is_set_in_a_short_outage_spreads_soon_after_it() {
             let checks = ReservedTag::Checks.of(&voter.tags);
             assert_eq!(checks, Some("web=failing"), "host {host}, {fleet:?}");
         }
+    }
+}
+
+#[test]
+fn silent_host_is_known_to_all_in_a_median_of_1500_milliseconds_and_always_in_two_seconds() {
+    let mut times = Vec::new();
+    for seed in 0..22 {
+        let fleet = Fleet {
+            members: 20,
+            slow_members: 20,
+            seed,
+        };
+        let (mut world, hosts) = fleet.start();
+        let (silent, survivors) = hosts.split_last().unwrap();
+
+        world.cut(survivors, &[*silent]);
+        let time = world.run_until(2 * SECOND, |world| {
+            world.all_report_status(survivors, *silent, Failed)
+        });
+        times.push(time.unwrap_or_else(|| panic!("{fleet:?}")));
+    }
+
+    times.sort_unstable();
+    assert!(times[times.len() / 2] <= SECOND * 3 / 2, "{times:?}");
+}
+
+#[test]
+fn connection_that_a_proxy_closes_fails_no_member_despite_packet_loss() {
+    for fleet in Fleet::all_mixes_of_probe_intervals() {
+        let (mut world, hosts) = fleet.start();
+
+        world.network.loss = 0.1;
+        for _ in 0..20 {
+            for host in &hosts {
+                world.break_connection(*host);
+            }
+            world.run_for(SECOND);
+        }
+
+        assert_eq!(world.history.failures().next(), None, "{fleet:?}");
     }
 }

@@ -54,7 +54,9 @@ impl Simulation {
             return Some(event);
         };
         match event {
-            SimEvent::Wake(_) | SimEvent::Heartbeat(..) => Some(event),
+            SimEvent::NeighbourClosed(..) | SimEvent::Wake(_) | SimEvent::Heartbeat(..) => {
+                Some(event)
+            }
             SimEvent::Datagram { .. } | SimEvent::Request { .. } | SimEvent::Reply { .. } => {
                 if blocked.received.len() < SOCKET_BUFFER {
                     blocked.received.push(event);

@@ -26,7 +26,6 @@ use std::{collections::BTreeMap, fmt::Write as _, time::Duration};
 
 use chronik_core::{
     bootstrap::{DirectiveScope, ServerId, ServerJoinMethod},
-    gossip::Timing,
     node::NodeId,
     wire::{Key, Keyring},
 };
@@ -231,11 +230,6 @@ impl Deployment {
         let mut world = Simulation::new(seed);
         world.keyring = Some(Keyring::single(Key::new([1; 32].into())));
         world.history.is_paused = true;
-        // Fewer probes make a run cheaper, and failure detection a second slower.
-        world.timing = Timing {
-            probe_period: Duration::from_secs(1),
-            ..Timing::LAN
-        };
         let recovers = setup.recovery != Recovery::Off;
         let count = setup.voters + setup.spares + if recovers { 2 * RESERVE } else { RESERVE };
         for host in 0..count + setup.bystanders {

@@ -136,6 +136,7 @@ impl Simulation {
     /// Kills a process. Its host stays up, resets the connections that were waiting, and refuses new ones.
     pub(crate) fn crash(&mut self, node: HostIndex) {
         self.hosts[node].process = None;
+        self.close_connections_of(node);
         for event in self.hosts[node].paused.take().unwrap_or_default() {
             if let SimEvent::Request {
                 from,

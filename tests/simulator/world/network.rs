@@ -9,7 +9,7 @@ use std::{
 
 use bytes::Bytes;
 use chronik_core::{
-    gossip::{Dial, DialError, ExchangeId},
+    gossip::{Dial, DialError, ExchangeId, Peer},
     wire::{self, Kind},
 };
 use rand::RngExt as _;
@@ -153,6 +153,8 @@ pub(super) enum SimEvent {
         exchange: ExchangeId,
         answer: Result<Bytes, DialError>,
     },
+    /// The connection from this host to its neighbour closes.
+    NeighbourClosed(HostIndex, Peer),
     Wake(HostIndex),
     /// This host's server sends a heartbeat. Ignored if the agent has restarted since it was scheduled.
     Heartbeat(HostIndex, u32),
@@ -162,7 +164,7 @@ impl SimEvent {
     pub(super) fn node(&self) -> HostIndex {
         match self {
             Self::Datagram { to, .. } | Self::Request { to, .. } | Self::Reply { to, .. } => *to,
-            Self::Wake(node) | Self::Heartbeat(node, _) => *node,
+            Self::NeighbourClosed(node, _) | Self::Wake(node) | Self::Heartbeat(node, _) => *node,
         }
     }
 
@@ -172,7 +174,7 @@ impl SimEvent {
             Self::Datagram { payload, .. } => payload.len(),
             Self::Request { frame, .. } => frame.len(),
             Self::Reply { answer, .. } => answer.as_ref().map_or(0, Bytes::len),
-            Self::Wake(_) | Self::Heartbeat(..) => 0,
+            Self::NeighbourClosed(..) | Self::Wake(_) | Self::Heartbeat(..) => 0,
         };
         bytes as u64
     }
@@ -424,7 +426,10 @@ impl Simulation {
             SimEvent::Reply {
                 to, boot, exchange, ..
             } => Some((*to, *boot, *exchange)),
-            SimEvent::Datagram { .. } | SimEvent::Wake(_) | SimEvent::Heartbeat(..) => None,
+            SimEvent::Datagram { .. }
+            | SimEvent::NeighbourClosed(..)
+            | SimEvent::Wake(_)
+            | SimEvent::Heartbeat(..) => None,
         };
         match dialler {
             Some((to, boot, exchange)) if broken => {

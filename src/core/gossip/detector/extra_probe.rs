@@ -286,7 +286,7 @@ impl ExtraProbes {
                 }
 
                 // Both kinds of retry take two round trips.
-                let healthy_timeout = (round_trip * 2).max(context.timing.probe_period);
+                let healthy_timeout = (round_trip * 2).max(context.timing.probe_deadline);
                 let scaled = health.scale(healthy_timeout);
                 let timeout = match probe.purpose {
                     ProbePurpose::DetectFailure

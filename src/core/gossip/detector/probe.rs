@@ -31,8 +31,10 @@ use crate::{
 
 /// Number of members asked to probe an unresponsive target indirectly, as in SWIM.
 const INDIRECT_PROBES: usize = 3;
-/// Number of round-trip times kept. The second largest of them approximates the 99th percentile.
+/// Maximum number of round-trip times kept. The second largest of them approximates the 99th percentile.
 const MAX_RTT_SAMPLES: usize = 128;
+/// Age at which a round-trip time is dropped, unless it is among the last `MIN_SAMPLES`.
+const MAX_RTT_AGE: Duration = Duration::from_secs(40);
 /// Minimum number of probes needed to estimate a round-trip percentile, or to conclude that packet loss has stopped.
 const MIN_SAMPLES: usize = 32;
 /// Allowance in the probe timeout for the scheduling delay of a healthy process in a virtual machine.
@@ -79,8 +81,8 @@ pub(crate) struct PathStats {
 #[derive(Debug, Default)]
 pub(super) struct Probes {
     current: Option<Probe>,
-    /// Recent round-trip times, newest first.
-    recent: VecDeque<Duration>,
+    /// Recent round-trip times and when they were measured, newest first.
+    recent: VecDeque<(Instant, Duration)>,
     /// The 99th percentile of the recent round-trip times.
     percentile: Duration,
     paths: BTreeMap<NodeId, PathStats>,
@@ -218,7 +220,7 @@ impl Probes {
 
         let rtt = now.duration_since(probe.sent);
         self.record_path(target.id, best, Some(rtt));
-        self.record_rtt(rtt);
+        self.record_rtt(rtt, now);
         Some(rtt)
     }
 
@@ -237,13 +239,17 @@ impl Probes {
     }
 
     /// Adds a round-trip time to the recent ones, and estimates their 99th percentile as the second largest.
-    fn record_rtt(&mut self, rtt: Duration) {
-        self.recent.truncate(MAX_RTT_SAMPLES - 1);
-        self.recent.push_front(rtt);
+    fn record_rtt(&mut self, rtt: Duration, now: Instant) {
+        self.recent.push_front((now, rtt));
+        let fresh = self
+            .recent
+            .partition_point(|(at, _)| now < *at + MAX_RTT_AGE);
+        self.recent
+            .truncate(fresh.clamp(MIN_SAMPLES, MAX_RTT_SAMPLES));
 
         let mut largest = Duration::ZERO;
         let mut second_largest = Duration::ZERO;
-        for &sample in &self.recent {
+        for &(_, sample) in &self.recent {
             if sample > largest {
                 second_largest = largest;
                 largest = sample;
@@ -442,9 +448,10 @@ impl Probes {
                 TimerDelay::Exactly(health.scale(self.retry_delay(timing)))
             }
             SwimTimer::NextProbe { .. } if !wait.is_zero() => {
-                // Leave room for the direct probe's timeout and two more for the indirect probe.
-                let period = timing.probe_period.max(self.timeout(timing) * 3);
-                TimerDelay::NarrowJitter(health.scale(period))
+                // Leave room for the direct probe's timeout and two more for the indirect probe. An ack postpones
+                // this timer to the next probe period.
+                let deadline = timing.probe_deadline.max(self.timeout(timing) * 3);
+                TimerDelay::NarrowJitter(health.scale(deadline))
             }
             SwimTimer::Gossip { .. } => TimerDelay::NarrowJitter(wait),
             // foca asks for this probe to start at once.
@@ -455,6 +462,10 @@ impl Probes {
     /// Returns true if a recent probe was answered only over TCP or indirectly, which indicates UDP loss.
     pub(super) fn sees_loss(&self) -> bool {
         self.loss_countdown > 0
+    }
+
+    pub(super) fn consecutive_failures(&self) -> usize {
+        self.consecutive_failures
     }
 
     /// Returns true if the previous probe has failed.

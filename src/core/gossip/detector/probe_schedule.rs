@@ -24,10 +24,13 @@ use crate::gossip::{
 /// Number of regular probes per probe to another datacenter, between datacenters with at least this many members.
 const MAX_LOCAL_PER_REMOTE: usize = 8;
 
-/// Returns the local member that this node should probe in the current period, or `None` if there is none.
-pub(crate) fn probe_target(context: &GossipContext<'_>) -> Option<Peer> {
+/// Returns the local member that this node should probe now, or `None` if there is none. A failed probe is followed by
+/// another in the same period, so the schedule is ahead by the number of consecutive `failures`.
+pub(super) fn probe_target(failures: usize, context: &GossipContext<'_>) -> Option<Peer> {
     let own = context.members.own_datacenter();
-    scheduled_target(context, |datacenter| !datacenter.is_remote_from(own))
+    scheduled_target(failures, context, |datacenter| {
+        !datacenter.is_remote_from(own)
+    })
 }
 
 /// Returns the member of another datacenter that this node should probe in the current period, if any.
@@ -41,7 +44,7 @@ pub(super) fn remote_probe_target(context: &GossipContext<'_>, rng: &mut StdRng)
         return None;
     }
 
-    let target = scheduled_target(context, |_| true)?;
+    let target = scheduled_target(0, context, |_| true)?;
     // A local target is left to the regular probes.
     let theirs = context.members.remote_datacenter(&target.id)?;
 
@@ -62,8 +65,9 @@ fn capped_size(key: DatacenterKey, context: &GossipContext<'_>) -> usize {
         .count()
 }
 
-/// Returns this period's target among the members of the datacenters that `includes` accepts.
+/// Returns the target that is `ahead` periods from this one's, among the members of the datacenters that `includes` accepts.
 fn scheduled_target(
+    ahead: usize,
     context: &GossipContext<'_>,
     includes: impl Fn(DatacenterKey) -> bool,
 ) -> Option<Peer> {
@@ -84,7 +88,7 @@ fn scheduled_target(
 
     // The target starts at this node's successor in id order and advances by one member per period. There is none if no
     // other member is included.
-    let index = target_index(lower_ids, period(context, context.now), count)?;
+    let index = target_index(lower_ids + ahead, period(context, context.now), count)?;
     others().nth(index)
 }
 
@@ -114,7 +118,7 @@ pub(crate) fn schedule_next_probe(
     context: &GossipContext<'_>,
 ) {
     let next_probe = context.now + delay_to_next_probe(context, round_trip);
-    let spread = context.timing.probe_period / 2;
+    let spread = context.timing.probe_deadline / 2;
     let is_probe = |event: &TimerEvent| context.swim.is_probe(event);
 
     // The health score and slow round trips stretch the probe period, and slow samples age out only as fast as new ones
@@ -158,7 +162,7 @@ mod tests {
         let mut view = ClusterFixture::of(2..=9);
         let mut next_target = || {
             view.advance(view.timing.probe_period);
-            probe_target(&view.context()).unwrap()
+            probe_target(0, &view.context()).unwrap()
         };
 
         let round: Vec<_> = (0..8).map(|_| next_target()).collect();
@@ -173,8 +177,18 @@ mod tests {
     }
 
     #[test]
+    fn probe_after_a_failure_goes_to_the_next_member() {
+        let mut view = ClusterFixture::of(2..=9);
+        let after_failure = probe_target(1, &view.context());
+
+        view.advance(view.timing.probe_period);
+
+        assert_eq!(after_failure, probe_target(0, &view.context()));
+    }
+
+    #[test]
     fn lone_node_has_no_probe_target() {
-        assert_eq!(probe_target(&ClusterFixture::of([]).context()), None);
+        assert_eq!(probe_target(0, &ClusterFixture::of([]).context()), None);
     }
 
     #[test]

@@ -27,8 +27,8 @@ const MAX_POSTPONEMENTS: u32 = 3;
 /// minute because the other members may really be down, and an operator should then see that.
 pub(super) const ISOLATION_GRACE: Duration = Duration::from_secs(25);
 
-/// Number of probe periods without any message after which requests for confirmation are taken to be lost.
-const SILENT_PERIODS: u32 = 2;
+/// Number of probe deadlines without any message after which requests for confirmation are taken to be lost.
+const SILENT_DEADLINES: u32 = 2;
 
 /// Whether other members must be asked a second time to confirm a suspicion, ahead of its timeout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -109,7 +109,7 @@ impl Suspicion {
     /// the timeout, so this is true only once.
     pub(super) fn take_second_request(&mut self, context: &GossipContext<'_>) -> bool {
         let silence = context.members.silence(context.now).unwrap_or_default();
-        if silence > context.timing.probe_period * SILENT_PERIODS {
+        if silence > context.timing.probe_deadline * SILENT_DEADLINES {
             self.record_lost_request();
             return false;
         }

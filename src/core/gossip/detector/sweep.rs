@@ -30,10 +30,10 @@ const MAX_PER_ROUND: usize = 6;
 const MIN_FAILURES: usize = 3;
 /// Maximum number of voters that are probed first.
 const MAX_VOTERS: usize = 16;
-/// Minimum number of probe periods between two checks of the voters, whom every survivor probes.
-const VOTER_CHECK_PERIODS: u32 = 6;
+/// Minimum number of probe deadlines between two checks of the voters, whom every survivor probes.
+const VOTER_CHECK_DEADLINES: u32 = 6;
 
-/// The largest cluster in which the voters are probed at once, and the probe periods that a larger one waits.
+/// The largest cluster in which the voters are probed at once, and the probe deadlines that a larger one waits.
 const MAX_PROMPTLY_CHECKING: usize = 64;
 const VOTER_CHECK_DELAY: u32 = 3;
 
@@ -356,16 +356,16 @@ impl Sweeps {
 impl Sweep {
     /// Returns the voters to probe in this round, and records their probes as unanswered.
     ///
-    /// The voters are probed in the first round. They are probed again after `VOTER_CHECK_PERIODS`, but only if there
+    /// The voters are probed in the first round. They are probed again after `VOTER_CHECK_DEADLINES`, but only if there
     /// has been a further failure or one of them has not answered. A voter that was heard from within the last probe
-    /// period is skipped.
+    /// deadline is skipped.
     fn due_voters(&mut self, voters: &[NodeId], context: &GossipContext<'_>) -> Vec<Peer> {
         let now = context.now;
-        let period = context.timing.probe_period;
+        let deadline = context.timing.probe_deadline;
 
         // If all members are short of CPU time, their probes would make the voters fail. That takes a moment to show.
-        let is_early =
-            context.size() > MAX_PROMPTLY_CHECKING && now < self.began + period * VOTER_CHECK_DELAY;
+        let is_early = context.size() > MAX_PROMPTLY_CHECKING
+            && now < self.began + deadline * VOTER_CHECK_DELAY;
         // The voters are few, so they always probe each other.
         let is_voter = voters.contains(&context.me().id);
         if !is_voter && (is_early || context.cpu.limits_traffic()) {
@@ -373,7 +373,7 @@ impl Sweep {
         }
 
         if let Some(last_check) = self.voters_checked {
-            let is_too_soon = now < last_check + period * VOTER_CHECK_PERIODS;
+            let is_too_soon = now < last_check + deadline * VOTER_CHECK_DEADLINES;
             let has_cause = self.last_failure > last_check || !self.unanswered.is_empty();
             if is_too_soon || !has_cause {
                 return Vec::new();
@@ -384,7 +384,7 @@ impl Sweep {
         let mut targets = Vec::new();
         for id in voters {
             let heard = context.members.heard(id);
-            let was_just_heard = heard.is_some_and(|heard| heard.at + period >= now);
+            let was_just_heard = heard.is_some_and(|heard| heard.at + deadline >= now);
             if *id == context.me().id || was_just_heard {
                 continue;
             }

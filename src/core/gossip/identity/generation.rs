@@ -48,9 +48,9 @@ use crate::{
     wire::{Kind, OpenedPacket},
 };
 
-/// Number of probe periods for which this node stops raising its start timestamp (epoch) after another process with the
+/// Number of probes for whose time this node stops raising its start timestamp (epoch) after another process with the
 /// same key has outbid it. That process is assumed to be running for this long.
-const QUIET_PERIODS: u32 = 10;
+const QUIET_PROBES: u32 = 10;
 
 /// Who sent a membership state that this node has received.
 pub(crate) enum StateSender {
@@ -134,7 +134,7 @@ impl GossipComponents {
         let is_later = other.is_later_than(&me);
         if is_later {
             let instance = proof.claimed().instance;
-            let quiet = self.timing.probe_period * QUIET_PERIODS;
+            let quiet = self.timing.time_for_probes(QUIET_PROBES);
             let duplicates = &mut self.local_key.duplicates;
             match duplicates.resolve_conflict(instance, other.epoch(), quiet, now) {
                 EpochConflict::Supersede => self.advance_epoch_past(other.epoch()),
@@ -322,7 +322,7 @@ impl GossipComponents {
 
         // Start the periodic check of the duplicate. Stopping has cancelled any earlier timer for it.
         if is_news || must_stop {
-            let delay = TimerDelay::Exactly(self.timing.probe_period);
+            let delay = TimerDelay::Exactly(self.timing.probe_deadline);
             self.timers
                 .schedule_after(now, delay, TimerEvent::DuplicateCheck);
             out.push(Action::Emit(Event::DuplicateId {
@@ -600,7 +600,7 @@ impl GossipComponents {
             .collect()
     }
 
-    /// Records the new leave messages in a peer's state. A few about known members are gossiped, as records are.
+    /// Records the new leave messages in a peer's state. A few about known members are passed on, as records are.
     fn merge_leaves(&self, leaves: &[LeaveMessage], out: &mut Vec<Action>) {
         let is_few = leaves.len() <= MAX_RELAYED_PER_MERGE;
 
@@ -612,7 +612,7 @@ impl GossipComponents {
 
             out.push(Action::RecordLeave(*leave));
             if is_few && self.members.peer(&id) == Some(*leave.peer()) {
-                out.push(Action::Broadcast(Rumour::Left((*leave).into())));
+                out.push(Action::SpreadLeave(*leave));
             }
         }
     }

@@ -21,7 +21,7 @@ use crate::gossip::{
         request_content::{DialContent, Recipient},
         tcp_results::{DIAL_DROPPED_ERROR, FinishedDial},
     },
-    output::{DialError, ExchangeId},
+    output::{DialError, Event, ExchangeId},
     read_only_context::gossip_context,
     swim::codec::restore,
     sync::{
@@ -160,6 +160,11 @@ impl Gossip {
                     self.parts.phase = GossipPhase::HANDED_OVER;
                 }
             }
+            DialPurpose::Offer(stamp) => {
+                if outcome.is_ok() {
+                    out.push(Action::Emit(Event::RecordAccepted(stamp)));
+                }
+            }
             // Gossip does not track the outcome of the first two, and the last two have been handled above.
             DialPurpose::Exchange
             | DialPurpose::Bootstrap
@@ -274,14 +279,18 @@ impl Gossip {
                     self.require_introduction(to, state.sender.id, now)?;
                 }
                 // The reply in a sync has only the requested entries.
-                if purpose != DialPurpose::SyncEntries {
+                let is_offer = matches!(purpose, DialPurpose::Offer(_));
+                if purpose != DialPurpose::SyncEntries && !is_offer {
                     let me = self.parts.swim.me();
                     self.parts
                         .local_key
                         .clock_refusals
                         .check_reply(&me, &state, now);
                 }
-                self.process_state_reply(to, state, now)
+                // A peer that lists this node as failed takes nothing, and answers with its members.
+                let is_declined = is_offer && !state.members.is_empty();
+                self.process_state_reply(to, state, now)?;
+                (!is_declined).ok_or_else(|| DECLINED_ERROR.to_owned())
             }
         }
     }
@@ -456,7 +465,11 @@ impl Gossip {
         self.run_actions([dial], now);
     }
 
-    fn entries_request(&self, difference: &SyncDifference, now: Instant) -> Request {
+    pub(in crate::gossip) fn entries_request(
+        &self,
+        difference: &SyncDifference,
+        now: Instant,
+    ) -> Request {
         let offered = self
             .parts
             .state_of(&difference.lacking, &difference.lacking_statuses);

@@ -5,7 +5,6 @@ use std::time::Instant;
 use crate::gossip::{
     Gossip,
     component_dispatch::GossipPhase,
-    detector::probe_schedule::probe_target,
     inter_component_action::Action,
     leave,
     output::Event,
@@ -193,7 +192,7 @@ impl Gossip {
             return;
         };
 
-        let delay = TimerDelay::Exactly(self.parts.timing.probe_period);
+        let delay = TimerDelay::Exactly(self.parts.timing.probe_deadline);
         self.parts
             .timers
             .schedule_after(now, delay, TimerEvent::DuplicateCheck);
@@ -207,11 +206,12 @@ impl Gossip {
         let context = gossip_context!(parts, now);
         let rng = parts.timers.rng();
 
+        let mut has_no_target = false;
         match parts.swim.stage(&timer) {
             // The time to wait for a direct ack is over. An unanswered probe is retried over TCP and through other
             // members.
             Some(ProbeStage::Indirect) => parts.detector.retry_probe(&context, rng, out),
-            // The probe period is over. `end_probe` normally suspects a target that did not answer. If the target's own
+            // The probe's time is over. `end_probe` normally suspects a target that did not answer. If the target's own
             // messages still arrive, it returns the target instead, which may make it degraded.
             Some(ProbeStage::Next) => {
                 let one_way_target = parts.detector.end_probe(&context, out);
@@ -219,7 +219,8 @@ impl Gossip {
 
                 // The engine's next ping goes to the member that the probe schedule names, instead of its own random
                 // choice.
-                let next_target = probe_target(&context);
+                let next_target = parts.detector.next_target(&context);
+                has_no_target = next_target.is_none();
                 parts.swim.set_probe_target(next_target);
 
                 if let Some(id) = one_way_target {
@@ -233,6 +234,9 @@ impl Gossip {
         }
 
         out.push(Action::RunTimer(timer));
+        if has_no_target {
+            out.push(Action::SkipProbe);
+        }
     }
 
     /// Reconciles the member table with the SWIM engine, schedules the next anti-entropy sync, and starts one with a

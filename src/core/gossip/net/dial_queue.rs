@@ -97,6 +97,7 @@ impl DialCategory {
             | DialPurpose::SyncDigest
             | DialPurpose::SyncEntries
             | DialPurpose::Handover
+            | DialPurpose::Offer(_)
             | DialPurpose::Bootstrap
             | DialPurpose::Keys(..)
             | DialPurpose::Ping(_)
@@ -119,6 +120,7 @@ fn is_exclusive(purpose: DialPurpose) -> bool {
         DialPurpose::Ping(_)
         | DialPurpose::Check(_)
         | DialPurpose::Handover
+        | DialPurpose::Offer(_)
         | DialPurpose::Bootstrap
         | DialPurpose::Keys(..) => false,
     }

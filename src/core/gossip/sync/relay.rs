@@ -1,4 +1,4 @@
-//! Spreads members' records through a large cluster at a quarter of the cost of a rumour.
+//! Spreads members' records and leave messages through a large cluster at a quarter of the cost of a rumour.
 //!
 //! A rumour goes to random members, so each node must send it at least 12 times for all to get it. A relayed record goes
 //! to the node's two neighbours in id order, which reaches everyone even if one of them is down, and to up to two random
@@ -25,7 +25,7 @@ use crate::{
 pub(crate) const MAX_UNRELAYED_SIZE: usize = 10;
 /// Maximum number of new members in one member list that are relayed. More indicate a mass join, which syncs spread.
 pub(crate) const MAX_RELAYED_PER_MERGE: usize = 5;
-/// A round has one random recipient per newcomer, up to this number. Several indicate that the neighbours are changing.
+/// A round has one random recipient per arrival or leave, up to this number. Several indicate that the neighbours are changing.
 const MAX_RANDOM_RECIPIENTS: usize = 2;
 /// Maximum number of recipients on each side of this node in id order.
 const MAX_PER_DIRECTION: usize = 4;
@@ -53,15 +53,47 @@ pub(crate) struct RecordRelay {
 #[derive(Debug)]
 struct WaitingRecord {
     owner: NodeId,
-    is_newcomer: bool,
+    subject: Subject,
     /// The last members that sent this node the record, and so do not need it. Unused places hold the owner's id.
     senders: [NodeId; 3],
 }
 
+/// What is relayed about a member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Subject {
+    /// The record of a member that has joined or restarted.
+    Arrival,
+    /// A later version of its record.
+    Change,
+    Leave,
+}
+
 impl WaitingRecord {
+    fn is_record_of(&self, owner: NodeId) -> bool {
+        self.owner == owner && self.subject != Subject::Leave
+    }
+
+    /// Returns the rumour to relay, unless its owner has since failed, or has returned from its leave.
+    fn rumour(&self, context: &GossipContext<'_>) -> Option<Rumour> {
+        if self.subject == Subject::Leave {
+            let leave = context.members.leave_of(&self.owner)?;
+            return Some(Rumour::Left(Box::new(*leave)));
+        }
+
+        let owner = context.members.peer(&self.owner)?;
+        let record = context.members.record(&self.owner)?;
+        let has_failed = context.members.liveness(&owner) == MemberLiveness::Failed;
+        (!has_failed).then(|| Rumour::Metadata(owner, record.clone()))
+    }
+
     /// Returns true if the record starts at this node, or has come from just one of the `neighbours`. From any other
-    /// member, it already goes on in two directions. If it has come twice, most members have it.
+    /// member, it already goes on in two directions. If it has come twice, most members have it. A leaving
+    /// member has itself told many random ones.
     fn needs_random_recipient(&self, neighbours: &[Peer]) -> bool {
+        if self.subject == Subject::Leave {
+            return false;
+        }
+
         let senders = Vec::from_iter(self.senders.iter().filter(|id| **id != self.owner));
 
         match senders[..] {
@@ -82,7 +114,7 @@ impl RecordRelay {
         out: &mut Vec<Action>,
     ) {
         // A round reads the latest record from the member table, so one entry per owner is enough.
-        self.waiting.retain(|waiting| waiting.owner != owner);
+        self.waiting.retain(|waiting| !waiting.is_record_of(owner));
         let has_overflowed = self.overflow_ends_at.is_some_and(|at| context.now < at);
         let capacity = if is_newcomer {
             MAX_WAITING
@@ -91,10 +123,15 @@ impl RecordRelay {
         } else {
             MAX_WAITING_CHANGES
         };
+        let subject = if is_newcomer {
+            Subject::Arrival
+        } else {
+            Subject::Change
+        };
         if self.waiting.len() < capacity {
             self.waiting.push_back(WaitingRecord {
                 owner,
-                is_newcomer,
+                subject,
                 senders: [owner; 3],
             });
         } else if !has_overflowed {
@@ -104,12 +141,41 @@ impl RecordRelay {
             out.push(Action::SyncSoon);
         }
 
-        // Schedule a round if there is none. The record of a new member also gets an earlier round if the scheduled one
-        // is more than half a gossip period away.
+        self.schedule_round(subject, context, out);
+    }
+
+    /// Queues the leave message of `owner`. Returns false if the queue is full.
+    pub(crate) fn push_leave(
+        &mut self,
+        owner: NodeId,
+        context: &GossipContext<'_>,
+        out: &mut Vec<Action>,
+    ) -> bool {
+        if self.waiting.len() >= MAX_WAITING {
+            return false;
+        }
+
+        self.waiting.push_back(WaitingRecord {
+            owner,
+            subject: Subject::Leave,
+            senders: [owner; 3],
+        });
+        self.schedule_round(Subject::Leave, context, out);
+        true
+    }
+
+    /// Schedules a round if there is none. An arrival or a leave also gets an earlier round if the scheduled one is more
+    /// than half a gossip period away.
+    fn schedule_round(
+        &mut self,
+        subject: Subject,
+        context: &GossipContext<'_>,
+        out: &mut Vec<Action>,
+    ) {
         let gossip_period = context.timing.gossip_period;
         let needs_round = match self.next_round {
             None => true,
-            Some(at) => is_newcomer && at > context.now + gossip_period / 2,
+            Some(at) => subject != Subject::Change && at > context.now + gossip_period / 2,
         };
         if needs_round {
             self.next_round = Some(context.now);
@@ -125,7 +191,7 @@ impl RecordRelay {
         if let Some(waiting) = self
             .waiting
             .iter_mut()
-            .find(|waiting| waiting.owner == owner)
+            .find(|waiting| waiting.is_record_of(owner))
         {
             waiting.senders.rotate_right(1);
             waiting.senders[0] = sender;
@@ -150,14 +216,14 @@ impl RecordRelay {
         }
 
         let batch = self.take_batch(context);
-        let newcomers = batch
+        let ring_changes = batch
             .iter()
-            .filter(|(record, _)| record.is_newcomer)
+            .filter(|(record, _)| record.subject != Subject::Change)
             .count();
 
         // Pause for longer if only changes of existing members were relayed and nothing else is waiting. A server that
         // starts changes its record twenty times, and only the last version matters.
-        let pause = if newcomers == 0 && self.waiting.is_empty() {
+        let pause = if ring_changes == 0 && self.waiting.is_empty() {
             context.timing.gossip_period * 3 / 2
         } else {
             context.timing.gossip_period / 2
@@ -167,7 +233,7 @@ impl RecordRelay {
         out.push(Action::ScheduleAt(next_round, TimerEvent::Relay));
 
         let records: Vec<_> = batch.iter().map(|(record, _)| record).collect();
-        for to in recipients(&records, newcomers, context, rng) {
+        for to in recipients(&records, ring_changes, context, rng) {
             let mut message = SwimMessage::header();
             for (record, item) in &batch {
                 let has_record = record.owner == to.id || record.senders.contains(&to.id);
@@ -182,24 +248,17 @@ impl RecordRelay {
         }
     }
 
-    /// Removes as many waiting records as fit in one datagram, and returns each with its encoding. Those of members
-    /// that have failed are dropped.
+    /// Removes as many waiting records as fit in one datagram, and returns each with its encoding.
     fn take_batch(&mut self, context: &GossipContext<'_>) -> Vec<(WaitingRecord, Vec<u8>)> {
         let mut batch = Vec::new();
         let mut bytes = 0;
 
         while let Some(next) = self.waiting.pop_front() {
-            let Some(owner) = context.members.peer(&next.owner) else {
+            let Some(rumour) = next.rumour(context) else {
                 continue;
             };
-            let Some(record) = context.members.record(&next.owner) else {
-                continue;
-            };
-            if context.members.liveness(&owner) == MemberLiveness::Failed {
-                continue;
-            }
 
-            let item = Rumour::Metadata(owner, record.clone()).encode();
+            let item = rumour.encode();
             bytes += size_of::<u16>() + item.len();
             if bytes > MAX_RECORD_BYTES && !batch.is_empty() {
                 self.waiting.push_front(next);
@@ -216,7 +275,7 @@ impl RecordRelay {
 /// the owners of the `records`, it may not relay every record, so the next one is included.
 fn recipients(
     records: &[&WaitingRecord],
-    newcomers: usize,
+    ring_changes: usize,
     context: &GossipContext<'_>,
     rng: &mut StdRng,
 ) -> Vec<Peer> {
@@ -233,7 +292,7 @@ fn recipients(
         return chosen;
     }
 
-    let random_count = newcomers.clamp(1, MAX_RANDOM_RECIPIENTS);
+    let random_count = ring_changes.clamp(1, MAX_RANDOM_RECIPIENTS);
     let is_other = |peer: &Peer| peer.id != me && !chosen.contains(peer);
     let random = context.members.sample_active(random_count, is_other, rng);
     chosen.extend(random);

@@ -3,21 +3,21 @@
 use std::{
     collections::BTreeSet,
     net::{IpAddr, SocketAddr},
-    time::{Duration, Instant},
+    time::Instant,
 };
 
-use chronik_core::machine::Machine;
+use chronik_core::{gossip::Timing, machine::Machine};
 
 use crate::{
     net::outer_address::{Evidence, OwnNetworks},
     snapshot::ProviderReport,
 };
 
-/// Probe periods for which the agent waits for a direct probe before it moves. A member gets one in each period, once
-/// the news of its join has spread.
-const PERIODS_BEFORE_MOVE: u32 = 6;
-/// Probe periods without a probe after which `status` reports it. Another datacenter may probe only in one of eight.
-const PERIODS_BEFORE_REPORT: u32 = 60;
+/// Number of probes for whose time the agent waits for a direct one before it moves. A member gets one in each period,
+/// once the news of its join has spread.
+const PROBES_BEFORE_MOVE: u32 = 6;
+/// The same before `status` reports the lack of probes. Another datacenter may probe only in one period of eight.
+const PROBES_BEFORE_REPORT: u32 = 60;
 
 /// What to do about the advertised address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -113,11 +113,12 @@ impl BridgeWatch {
             .find(|addr| self.may_move && !self.rejected.contains(addr));
         let lacks_probes = evidence.lacks_probes();
         let is_apart = evidence.is_apart_from_instances();
-        let period = gossip.timing().probe_period;
-        let verdict = self.decide(candidate, lacks_probes, period, now);
+        let timing = gossip.timing();
+        let verdict = self.decide(candidate, lacks_probes, timing, now);
 
         // The join can be faster than the connection that leads back.
-        let is_early = now < *self.listed_at.get_or_insert(now) + period * PERIODS_BEFORE_MOVE;
+        let is_early =
+            now < *self.listed_at.get_or_insert(now) + timing.time_for_probes(PROBES_BEFORE_MOVE);
         let may_be_hidden = self.is_first_start && is_early && is_apart;
         if verdict == BridgeVerdict::Stay && may_be_hidden {
             return BridgeVerdict::Unverified;
@@ -129,21 +130,21 @@ impl BridgeWatch {
         &mut self,
         candidate: Option<SocketAddr>,
         lacks_probes: bool,
-        period: Duration,
+        timing: &Timing,
         now: Instant,
     ) -> BridgeVerdict {
         self.candidate_since = candidate.map(|_| self.candidate_since.unwrap_or(now));
         self.unprobed_since = lacks_probes.then(|| self.unprobed_since.unwrap_or(now));
-        let has_lasted = |since: Option<Instant>, periods: u32| {
-            since.is_some_and(|since| now >= since + period * periods)
+        let has_lasted = |since: Option<Instant>, probes: u32| {
+            since.is_some_and(|since| now >= since + timing.time_for_probes(probes))
         };
 
         match candidate {
-            Some(addr) if has_lasted(self.candidate_since, PERIODS_BEFORE_MOVE) => {
+            Some(addr) if has_lasted(self.candidate_since, PROBES_BEFORE_MOVE) => {
                 BridgeVerdict::Move(addr)
             }
             Some(_) => BridgeVerdict::Undecided,
-            None if has_lasted(self.unprobed_since, PERIODS_BEFORE_REPORT) => {
+            None if has_lasted(self.unprobed_since, PROBES_BEFORE_REPORT) => {
                 BridgeVerdict::Unreached
             }
             None => BridgeVerdict::Stay,
@@ -173,7 +174,12 @@ mod tests {
     #[test]
     fn moves_and_reports_only_after_the_cause_has_lasted() {
         let host: SocketAddr = "10.0.0.1:7946".parse().unwrap();
-        let period = Duration::from_secs(1);
+        let period = std::time::Duration::from_secs(1);
+        let timing = Timing {
+            probe_period: period,
+            probe_deadline: period,
+            ..Timing::LAN
+        };
         let start = now();
         let mut watch = BridgeWatch::new(OwnNetworks::default(), true, false, Vec::new());
 
@@ -188,7 +194,7 @@ mod tests {
             (64, None, false, Stay),
             (65, None, true, Stay),
         ] {
-            let verdict = watch.decide(candidate, lacks_probes, period, start + period * second);
+            let verdict = watch.decide(candidate, lacks_probes, &timing, start + period * second);
 
             assert_eq!(verdict, expected, "second {second}");
         }

@@ -65,6 +65,7 @@ impl EventLoop {
                 None => self.replies.reply_after_iteration(reply, None),
             },
             Command::Join { addrs, reply } => self.join(addrs, reply, now),
+            Command::OfferRecord { reply } => self.offer_record(reply, now),
             // The local server reports its id, and whether it has data.
             Command::Attest { report, reply } => {
                 self.handle_server_report(report, now);
@@ -162,6 +163,20 @@ impl EventLoop {
                 self.rpc_router
                     .handle_command(command, &mut self.machine, &mut self.replies, now);
             }
+        }
+    }
+
+    /// Offers the record with the other tasks' latest tags. A leaving agent keeps its tags, and so drops `reply`.
+    fn offer_record(&mut self, reply: oneshot::Sender<()>, now: Instant) {
+        if self.leaving.deadline.is_some() {
+            return;
+        }
+
+        self.announcer
+            .apply(&mut self.machine, &mut self.sources, now);
+        match self.machine.offer_record(now) {
+            Some(stamp) => self.replies.reply_after_offer(stamp, reply),
+            None => self.replies.reply_after_iteration(reply, ()),
         }
     }
 
@@ -368,6 +383,7 @@ impl EventLoop {
                 self.publisher.refresh(now);
                 self.replies.join_ended(join, outcomes);
             }
+            Event::RecordAccepted(stamp) => self.replies.record_accepted(stamp),
             Event::KeysAnswered(query, answers) => self.replies.keys_answered(query, answers),
             Event::ChangeKeys(change) => {
                 // The task that owns the key file applies the change. If its queue is full or closed, an error is

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use chronik_core::{
-    gossip::{JoinId, KeysId},
+    gossip::{JoinId, KeysId, Stamp},
     wire::MemberKeys,
 };
 use tokio::sync::oneshot;
@@ -21,6 +21,7 @@ type DurableReply = Box<dyn FnOnce(Result<(), Unwritten>) + Send>;
 pub(crate) struct PendingReplies {
     joins: BTreeMap<JoinId, oneshot::Sender<Vec<JoinOutcome>>>,
     keys: BTreeMap<KeysId, oneshot::Sender<Option<Vec<MemberKeys>>>>,
+    offers: Vec<(Stamp, oneshot::Sender<()>)>,
     leaves: Vec<oneshot::Sender<()>>,
     deferred: Vec<DeferredReply>,
     durable: Vec<DurableReply>,
@@ -46,6 +47,17 @@ impl PendingReplies {
         reply: oneshot::Sender<Option<Vec<MemberKeys>>>,
     ) {
         self.keys.insert(query, reply);
+    }
+
+    pub(crate) fn reply_after_offer(&mut self, stamp: Stamp, reply: oneshot::Sender<()>) {
+        self.offers.retain(|(_, reply)| !reply.is_closed());
+        self.offers.push((stamp, reply));
+    }
+
+    pub(crate) fn record_accepted(&mut self, accepted: Stamp) {
+        for (_, reply) in self.offers.extract_if(.., |(stamp, _)| *stamp <= accepted) {
+            send(reply, ());
+        }
     }
 
     pub(crate) fn reply_after_leave(&mut self, reply: oneshot::Sender<()>) {

@@ -14,7 +14,10 @@ use super::{
     pending_replies::PendingReplies,
     per_source_cpu_limit::{CpuLimiter, CpuStopwatch},
 };
-use crate::net::transport::{self, CompletedDial, Frame, Request, TransportQuotas};
+use crate::net::{
+    neighbour::NeighbourConnection,
+    transport::{self, CompletedDial, Frame, Request, TransportQuotas},
+};
 
 /// The agent's TCP requests in both directions, and their limits.
 pub(super) struct TcpExchanges {
@@ -29,6 +32,7 @@ pub(super) struct TcpExchanges {
     /// True if outgoing TCP requests may still be waiting because the last event loop iteration ran out of time to
     /// start them. Starting one can be slow, because it may have to encode thousands of members.
     pub(super) has_backlog: bool,
+    pub(super) neighbour: NeighbourConnection,
 }
 
 impl TcpExchanges {
@@ -40,6 +44,7 @@ impl TcpExchanges {
             in_flight: JoinSet::new(),
             open: BTreeMap::new(),
             has_backlog: false,
+            neighbour: NeighbourConnection::new(source),
         }
     }
 
@@ -107,7 +112,8 @@ impl TcpExchanges {
         }
     }
 
-    /// Starts queued TCP requests until `time_limit` has passed, and closes the connections of finished exchanges.
+    /// Starts queued TCP requests until `time_limit` has passed, closes the connections of finished exchanges, and
+    /// keeps one to the neighbour.
     pub(super) fn start_dials(&mut self, machine: &mut Machine, time_limit: Duration) {
         let began = now();
         self.has_backlog = false;
@@ -124,5 +130,6 @@ impl TcpExchanges {
 
         self.open
             .retain(|exchange, _| machine.gossip().is_exchange_pending(*exchange));
+        self.neighbour.follow(machine.gossip().neighbour());
     }
 }

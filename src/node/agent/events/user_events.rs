@@ -8,7 +8,7 @@ use std::{
 };
 
 use chronik_core::{
-    gossip::{self, MAX_METADATA, MAX_RUMOUR},
+    gossip::{self, MAX_METADATA},
     membership::{Member, Metadata, ReservedTag},
 };
 use chronik_os::clock::now;
@@ -18,11 +18,11 @@ use super::{handler::Handler, queue::MAX_QUEUED};
 use crate::{
     handle::{
         Handle, Stopped,
-        user_event_link::{AcceptedEvent, SendRefused, UserEventRequest},
+        user_event_link::{SendRefused, UserEventRequest},
     },
     notice::{
         Event,
-        user_event::{RETENTION_MS, ReceivedEvent},
+        user_event::{RETENTION_MS, ReceivedEvent, UserEvent},
     },
     snapshot::{Clock, Snapshot},
     storage::user_events::{PendingRun, UserEventRecord},
@@ -33,10 +33,6 @@ const MAX_QUEUED_REQUESTS: usize = 8;
 /// Time after joining in which the members see this agent's record without events. A new member would take the events
 /// in the first record that it sees for old ones.
 const INTRODUCTION_TIME: Duration = Duration::from_secs(2);
-/// Gossip may hold a changed record back for half a second, and then needs a few rounds.
-const GOSSIP_TIME: Duration = Duration::from_millis(800);
-/// The same for a record that fits in no datagram, which peers fetch from its owner within another second.
-const FETCH_TIME: Duration = Duration::from_secs(2);
 /// Room in the record for the agent's version, and for the ages of the events to grow.
 const RECORD_MARGIN: usize = 128;
 
@@ -129,7 +125,7 @@ impl UserEventTask {
         }
     }
 
-    async fn send(&mut self, name: String, payload: String) -> Result<AcceptedEvent, SendRefused> {
+    async fn send(&mut self, name: String, payload: String) -> Result<UserEvent, SendRefused> {
         self.receive().await;
         if let Some(contact_at) = self.record.inbox.contact_at() {
             sleep_until((contact_at + INTRODUCTION_TIME).into()).await;
@@ -144,7 +140,7 @@ impl UserEventTask {
         let mut outbox = self.record.outbox.clone();
         let event = outbox.add(name, payload, self.record.inbox.last_ltime(), now_ms)?;
         let tag = outbox.announce(now_ms).map(|announcement| announcement.tag);
-        let spread_time = spread_time(me, tag.as_deref())?;
+        check_room(me, tag.as_deref())?;
 
         let received = vec![ReceivedEvent {
             sender: me.id,
@@ -161,7 +157,7 @@ impl UserEventTask {
 
         self.announce();
         self.deliver(received);
-        Ok(AcceptedEvent { event, spread_time })
+        Ok(event)
     }
 
     async fn receive(&mut self) {
@@ -264,20 +260,13 @@ impl UserEventTask {
     }
 }
 
-/// Returns the time in which peers get this agent's record with `tag`, or fails if that record is too large.
-fn spread_time(me: &Member, tag: Option<&str>) -> Result<Duration, SendRefused> {
+/// Fails if this agent's record would be too large with `tag`.
+fn check_room(me: &Member, tag: Option<&str>) -> Result<(), SendRefused> {
     let mut metadata = Metadata::clone(&me.metadata);
     ReservedTag::Events.write(&mut metadata.tags, tag);
     let encoded = gossip::encode(&metadata).map_err(|_| SendRefused::NoRoom)?;
 
-    let size = encoded.len() + RECORD_MARGIN;
-    if size > MAX_METADATA {
-        Err(SendRefused::NoRoom)
-    } else if size > MAX_RUMOUR {
-        Ok(FETCH_TIME)
-    } else {
-        Ok(GOSSIP_TIME)
-    }
+    (encoded.len() + RECORD_MARGIN <= MAX_METADATA).ok_or(SendRefused::NoRoom)
 }
 
 #[cfg(test)]
@@ -287,25 +276,22 @@ mod tests {
     use tokio::sync::oneshot;
 
     use super::*;
-    use crate::{http::fixture, notice::user_event::UserEvent};
+    use crate::http::fixture;
 
     #[test]
-    fn larger_record_needs_longer_to_spread_until_it_has_no_room() {
+    fn event_is_refused_if_the_record_has_no_room() {
         let snapshot = fixture::snapshot(7);
         let me = snapshot.myself().unwrap();
-        let time_at = |size: usize| {
+        let fits = |size: usize| {
             let mut tag = "x".repeat(size - RECORD_MARGIN);
             while encoded_size(me, &tag) + RECORD_MARGIN > size {
                 tag.pop();
             }
-            spread_time(me, Some(&tag)).ok()
+            check_room(me, Some(&tag)).is_ok()
         };
 
-        assert_eq!(spread_time(me, None).ok(), Some(GOSSIP_TIME));
-        assert_eq!(time_at(MAX_RUMOUR), Some(GOSSIP_TIME));
-        assert_eq!(time_at(MAX_RUMOUR + 1), Some(FETCH_TIME));
-        assert_eq!(time_at(MAX_METADATA), Some(FETCH_TIME));
-        assert_eq!(time_at(MAX_METADATA + 1), None);
+        assert!(fits(MAX_METADATA));
+        assert!(!fits(MAX_METADATA + 1));
     }
 
     #[tokio::test]

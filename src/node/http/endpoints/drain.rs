@@ -143,7 +143,7 @@ fn shows_drain(snapshot: &Snapshot) -> bool {
 }
 
 /// Waits until the view is complete, and shows contact with the members after `since`.
-pub(super) async fn wait_for_contact(handle: &Handle, since: Instant) {
+async fn wait_for_contact(handle: &Handle, since: Instant) {
     // Contact is not a change, so it neither causes a snapshot nor wakes those who wait for one.
     while !handle.view().is_complete() || !has_contact_since(&handle.snapshot(), since) {
         handle.channels.refresh.notify_one();

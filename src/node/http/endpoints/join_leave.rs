@@ -90,9 +90,10 @@ pub(crate) async fn leave_for_good(State(api): State<Api>) -> Result<Response, P
         .ok();
 
     if let Err(reason) = answer {
-        let remedy = match reason {
-            MustStay::CopiesUnchecked => "",
-            _ => ": repeat the command once `chronik-agent health --for caught-up` passes",
+        let remedy = if reason == MustStay::CopiesUnchecked {
+            ""
+        } else {
+            ": repeat the command once `chronik-agent health --for caught-up` passes"
         };
         return Err(Problem::conflict(&format!(
             "{reason}; the agent keeps running{remedy}"

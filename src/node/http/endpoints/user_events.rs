@@ -8,9 +8,7 @@ use axum::{
     http::{HeaderMap, StatusCode},
     response::Response,
 };
-use chronik_os::clock::now;
 
-use super::drain::wait_for_contact;
 use crate::{
     api::notices::{SendEventRequest, SentEvent},
     handle::user_event_link::SendRefused,
@@ -51,7 +49,6 @@ pub(crate) async fn send(
         return Err(refusal(&SendRefused::NoContact));
     }
 
-    let sent_at = now();
     let sending = api.handle.channels.user_events.send(name, payload);
     let event = sending.await.map_err(|refused| refusal(&refused))?;
 
@@ -63,12 +60,9 @@ pub(crate) async fn send(
         return Ok(ok_response(json(&response)));
     }
 
-    // A loss of contact takes some seconds to show in the view.
-    let contact = wait_for_contact(&api.handle, sent_at);
-    if tokio::time::timeout(CONTACT_TIMEOUT, contact)
-        .await
-        .is_err()
-    {
+    // Once a member has the event, this agent may stop.
+    let handover = tokio::time::timeout(CONTACT_TIMEOUT, api.handle.hand_record_over());
+    if handover.await != Ok(Ok(())) {
         return Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, NOT_SPREAD));
     }
     Ok(ok_response(json(&SentEvent {

@@ -1,17 +1,23 @@
 //! Simulates Rapid's experiment (Suresh et al., ATC 2018): a few members lose all incoming packets for 20 s of every
 //! 40, or most outgoing packets. Healthy members should declare only those members failed, and without flapping.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use chronik_core::membership::MemberStatus::Failed;
 use serde_json::json;
 
 use super::{SECOND, print_result};
 use crate::{
-    scenarios::convergence::cluster,
+    scenarios::convergence::{cluster, form_cluster},
     support::seed_count,
     world::{HostIndex, Simulation},
 };
+
+/// The lowest value of `--probe-interval`.
+const SHORTEST_PERIOD: Duration = Duration::from_millis(300);
 
 /// Failure declarations made by the healthy members.
 #[derive(Debug)]
@@ -154,8 +160,14 @@ struct DegradedFlagTiming {
     unmarked_s: f64,
 }
 
-fn time_degraded_flag_under_egress_loss(count: usize, seed: u64) -> DegradedFlagTiming {
-    let (mut world, nodes) = cluster(seed, count);
+fn time_degraded_flag_under_egress_loss(
+    count: usize,
+    seed: u64,
+    probe_period: Duration,
+) -> DegradedFlagTiming {
+    let mut world = Simulation::new(seed);
+    world.timing.probe_period = probe_period;
+    let (mut world, nodes) = form_cluster(world, seed, count);
     world.run_for(30 * SECOND);
     let (mute, healthy) = nodes.split_last().unwrap();
     world.network.egress_loss = [(*mute, 0.8)].into();
@@ -203,18 +215,19 @@ fn time_degraded_flag_under_egress_loss(count: usize, seed: u64) -> DegradedFlag
 /// failed). From then on, the mark may be missing somewhere for at most 6 s in total.
 #[test]
 fn members_with_egress_loss_stay_marked_degraded() {
-    for &(seed, count, max_time_to_mark_s) in seed_count::scaled_prefix(&[
-        (0, 3, 10),
-        (1, 3, 10),
-        (2, 10, 10),
-        (3, 10, 10),
-        (4, 32, 20),
-        (5, 64, 40),
+    for &(seed, count, probe_period, max_time_to_mark_s) in seed_count::scaled_prefix(&[
+        (0, 3, SECOND, 10),
+        (1, 3, SECOND, 10),
+        (2, 10, SECOND, 20),
+        (2, 10, SHORTEST_PERIOD, 10),
+        (3, 10, SHORTEST_PERIOD, 10),
+        (4, 32, SECOND, 20),
+        (5, 64, SECOND, 40),
     ]) {
         let DegradedFlagTiming {
             time_to_mark_s,
             unmarked_s,
-        } = time_degraded_flag_under_egress_loss(count, seed);
+        } = time_degraded_flag_under_egress_loss(count, seed, probe_period);
 
         assert!(
             time_to_mark_s <= f64::from(max_time_to_mark_s),
@@ -231,14 +244,17 @@ fn members_with_egress_loss_stay_marked_degraded() {
 /// Checks means over several seeds, because a single lucky seed could hide a regression.
 #[test]
 fn degraded_flag_is_prompt_and_stable_in_the_mean() {
-    for (count, seeds, max_time_to_mark_s, max_unmarked_s) in [
-        (3, 8, 4.5, 0.5),
-        (10, 40, 7.0, 0.5),
-        (32, 8, 9.0, 0.5),
-        (64, 4, 11.0, 0.5),
+    for (count, seeds, probe_period, max_time_to_mark_s, max_unmarked_s) in [
+        (3, 8, SHORTEST_PERIOD, 4.5, 0.5),
+        (10, 40, SHORTEST_PERIOD, 7.0, 0.5),
+        (32, 8, SHORTEST_PERIOD, 9.0, 0.5),
+        (64, 4, SHORTEST_PERIOD, 11.0, 0.5),
+        (3, 8, SECOND, 9.0, 0.5),
+        (10, 40, SECOND, 14.0, 0.5),
+        (32, 8, SECOND, 18.0, 0.5),
     ] {
         let runs: Vec<_> = (0..seeds)
-            .map(|seed| time_degraded_flag_under_egress_loss(count, seed))
+            .map(|seed| time_degraded_flag_under_egress_loss(count, seed, probe_period))
             .collect();
 
         let total_time_to_mark_s: f64 = runs.iter().map(|run| run.time_to_mark_s).sum();

@@ -78,7 +78,7 @@ struct LifeguardResult {
 fn config_with_agent_constants(size: u32) -> Config {
     let timing = Timing::LAN;
     let mut config = memberlist_config(size);
-    config.probe_period = timing.probe_period;
+    config.probe_period = timing.probe_deadline;
     config.probe_rtt = timing.probe_rtt;
     // In plain SWIM a suspect learns of the suspicion only by rumour, which takes longer in a larger cluster.
     config.suspect_to_down_after = timing.suspicion.mul_f64(f64::from(size).log10().max(1.0));

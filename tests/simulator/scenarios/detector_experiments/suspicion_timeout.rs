@@ -110,6 +110,7 @@ fn measure_and_print(suspicion: f64, period: f64) {
         suspicion: lan.suspicion.mul_f64(suspicion),
         unreached: lan.unreached.mul_f64(suspicion),
         probe_period: lan.probe_period.mul_f64(period),
+        probe_deadline: lan.probe_deadline.mul_f64(period),
         probe_rtt: lan.probe_rtt.mul_f64(period),
         ..lan
     };

@@ -10,7 +10,7 @@ use std::{
 
 use chronik_core::{
     membership::ReservedTag,
-    succession::{Asker, DataIdentity, Going, MustStay, SeatReport, digest},
+    succession::{Asker, DataIdentity, Going, MustStay, NoPeers, SeatReport, digest},
 };
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 
@@ -134,6 +134,8 @@ enum Lifecycle {
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Disk {
     Empty,
+    /// The server has its answer, and waits until the voters have stored its start.
+    Starting(DataIdentity),
     Copying(DataIdentity, Instant),
     Full(DataIdentity),
 }
@@ -382,7 +384,7 @@ impl Refresh {
         if self.recipe == Recipe::FirstFileAndCheck {
             let result = match host.disk {
                 Disk::Full(_) => "data=passing",
-                Disk::Empty | Disk::Copying(..) => "data=failing",
+                Disk::Empty | Disk::Starting(_) | Disk::Copying(..) => "data=failing",
             };
             let machine = self.group.cluster.world.machine_mut(index).unwrap();
             machine.set_tag(ReservedTag::Checks, Some(result), now);
@@ -395,11 +397,18 @@ impl Refresh {
                 let answer = world.drive_machine(index, |machine, now| {
                     machine.ask_for_peers(Asker::Launcher, now)
                 });
-                if is_sent && answer.is_ok() && self.report_start(index) {
-                    let end = now + self.copy_times.pop().unwrap();
-                    self.host(index).disk = Disk::Copying(identity(&mut self.group, index), end);
+                if is_sent && answer.is_ok() {
+                    self.host(index).disk = Disk::Starting(identity(&mut self.group, index));
                 }
             }
+            Disk::Starting(identity) => match self.report_start(index, identity) {
+                Ok(()) => {
+                    let end = now + self.copy_times.pop().unwrap();
+                    self.host(index).disk = Disk::Copying(identity, end);
+                }
+                Err(refusal) if refusal.is_final() => self.host(index).disk = Disk::Empty,
+                Err(_) => {}
+            },
             Disk::Copying(identity, end) if end <= now => {
                 self.host(index).disk = Disk::Full(identity)
             }
@@ -425,18 +434,18 @@ impl Refresh {
         send(&mut self.group, index, report).is_ok()
     }
 
-    /// Returns true once an empty server may start.
-    fn report_start(&mut self, index: HostIndex) -> bool {
+    /// Succeeds once an empty server may start.
+    fn report_start(&mut self, index: HostIndex, identity: DataIdentity) -> Result<(), NoPeers> {
         if self.recipe == Recipe::Report || self.mutant == Some(Mutant::ForgetsFirstFile) {
-            return true;
+            return Ok(());
         }
 
         let report = SeatReport {
             report: server_report(&self.group, index, Data::Absent),
-            identity: Some(identity(&mut self.group, index)),
+            identity: Some(identity),
             is_start: true,
         };
-        send(&mut self.group, index, report).is_ok()
+        send(&mut self.group, index, report)
     }
 
     fn terminate(&mut self, index: HostIndex) {
