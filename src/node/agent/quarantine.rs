@@ -7,6 +7,7 @@
 //! The agent searches for the original, and the model-checked `storage/location/rule` gives the verdict. It also says
 //! when a copy has nothing to protect, and becomes a new node by itself.
 
+pub(super) mod copies_name;
 mod held;
 mod search;
 

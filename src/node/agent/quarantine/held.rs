@@ -8,10 +8,9 @@ use chronik_core::{
     node::ClusterName,
 };
 use chronik_os::clock::now;
-use sha2::{Digest as _, Sha256};
 use tokio::{sync::mpsc, time::timeout};
 
-use super::search::Search;
+use super::{copies_name::name_of_copies, search::Search};
 use crate::{
     config::Config,
     handle::{Handle, QuarantineLink, live_config::LiveConfig},
@@ -53,15 +52,8 @@ impl Quarantine {
 
     /// Returns the name under which the copies of one cluster gossip.
     pub(crate) fn cluster_name(&self, config: &Config) -> ClusterName {
-        let original_id = match &self.search.node.bootstrap.notes {
-            Some(history) => history.cluster_id.to_string(),
-            None => String::new(),
-        };
-        let digest = Sha256::digest(format!("{} {original_id}", config.cluster));
-
-        let name = format!("copy-{}", data_encoding::HEXLOWER.encode(&digest[..8]));
-        name.parse()
-            .expect("letters, digits and a hyphen make a valid name")
+        let history = self.search.node.bootstrap.notes.as_ref();
+        name_of_copies(&config.cluster, history.map(|history| history.cluster_id))
     }
 
     /// Returns the reason why the server waits.

@@ -11,6 +11,7 @@ use chronik_core::{
 
 use super::cloud_tags::Location;
 use crate::{
+    agent::quarantine::copies_name::is_name_of_copies,
     handle::LoopChannels,
     net::own_instance,
     retry_join::{ProviderPoller, SeedUpdate},
@@ -151,11 +152,4 @@ fn other_clusters(machine: &Machine) -> BTreeMap<SocketAddr, ClusterName> {
         found.remove(&member.addr);
     }
     found
-}
-
-/// Returns true if `name` has the form under which agents gossip in quarantine: `copy-` and 16 hexadecimal digits.
-fn is_name_of_copies(name: &str) -> bool {
-    name.strip_prefix("copy-").is_some_and(|digest| {
-        digest.len() == 16 && digest.bytes().all(|byte| byte.is_ascii_hexdigit())
-    })
 }
