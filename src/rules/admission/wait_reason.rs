@@ -6,6 +6,9 @@ use chronik_core::{node::NodeId, suggestion::Suggestion};
 
 use super::membership_change::NamedMember;
 
+/// The placeholder in a command, if the waiting server is not known.
+const ANY_JOINER: &str = "NODE";
+
 /// Reason why a membership change must wait. [`MembershipWaitReason::code`] is machine-readable; the `Display` text
 /// describes the problem and its fix.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -196,7 +199,12 @@ impl MembershipWaitReason {
 
     /// Describes what an operator can do to unblock the membership change.
     pub fn remedy(&self) -> String {
-        self.remedy_for("NODE")
+        self.remedy_for(ANY_JOINER)
+    }
+
+    /// Returns the sentence and the remedy for the waiting server of the agent `joiner`.
+    pub fn message_for(&self, joiner: &str) -> String {
+        format!("{}: {}", self.sentence(), self.remedy_for(joiner))
     }
 
     /// Returns the remedy for the waiting server of the agent `joiner`.
@@ -288,6 +296,6 @@ impl MembershipWaitReason {
 
 impl fmt::Display for MembershipWaitReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.sentence(), self.remedy())
+        f.write_str(&self.message_for(ANY_JOINER))
     }
 }

@@ -176,8 +176,7 @@ pub(super) fn servers(
     let mut servers = Vec::new();
     // An agent is in only one of the two maps. The countdown is cleared, so that the message stays the same.
     for (id, wait) in &outcome.waits {
-        let wait = wait.clone().without_times();
-        let message = format!("{}: {}", wait.sentence(), wait.remedy_for(&name_of(*id)));
+        let message = wait.clone().without_times().message_for(&name_of(*id));
         servers.push(waiting_server(*id, wait.code(), message));
     }
     for (id, hold) in holds {
