@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use chronik_core::succession::DataIdentity;
-use chronik_servers::launch::error::ExecError;
+use chronik_servers::launch::{error::ExecError, template::SEAT_VARIABLES};
 use serde::Deserialize as _;
 use serde_json::Value;
 
@@ -12,9 +12,6 @@ use crate::cli::{
     error::CliError,
     output::wait_progress::WaitProgress,
 };
-
-/// The fields of `GET /v1/peers` that templates get.
-const VARIABLES: [&str; 4] = ["seat", "ordinal", "create", "peers"];
 
 /// Without a data directory, `exec` could not report the creator's start.
 const CREATE_NEEDS_DATA_DIR: ExecError = ExecError::Usage(
@@ -29,7 +26,7 @@ pub(super) struct SeatVariables(BTreeSet<&'static str>);
 impl SeatVariables {
     /// Selects them from the variables that the command's templates use, and that `--set` does not define.
     pub(super) fn among(undefined: &BTreeSet<String>) -> Self {
-        let used = VARIABLES
+        let used = SEAT_VARIABLES
             .into_iter()
             .filter(|name| undefined.contains(*name));
         Self(used.collect())
@@ -79,7 +76,7 @@ pub(super) fn identity(answer: &Value) -> Option<DataIdentity> {
 
 /// Adds the fields of an `answer` of `GET /v1/peers` to the `values` for templates.
 pub(super) fn add_variables(answer: &Value, values: &mut Value) {
-    for name in VARIABLES {
+    for name in SEAT_VARIABLES {
         values[name] = answer[name].clone();
     }
 }

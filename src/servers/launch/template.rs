@@ -19,6 +19,9 @@ use serde_json::{Map, Value as Json};
 pub use self::injection::Syntax;
 use self::injection::UnsafeTexts;
 
+/// The fields of `GET /v1/peers` that templates get. `exec` asks for them only if a template uses one.
+pub const SEAT_VARIABLES: [&str; 4] = ["seat", "ordinal", "create", "peers"];
+
 /// An error from rendering a template.
 #[derive(Debug, thiserror::Error)]
 pub enum TemplateError {
@@ -102,7 +105,10 @@ impl TemplateRenderer {
         // `running` holds the settings of an adopted cluster, and defaults to an empty map so that templates can test
         // its keys. Error messages list the variables without that default.
         let variable_names: Vec<&str> = values.keys().map(String::as_str).collect();
-        let variable_names = variable_names.join(", ");
+        let mut variable_names = variable_names.join(", ");
+        if !SEAT_VARIABLES.iter().all(|name| values.contains_key(*name)) {
+            variable_names += &format!("; a seat defines {}", SEAT_VARIABLES.join(", "));
+        }
         values.entry("running").or_insert_with(|| Map::new().into());
 
         Self {
@@ -749,6 +755,15 @@ mod tests {
         let error = renderer.render("argument 1", text).unwrap_err().to_string();
 
         assert!(error.contains("append `| tojson`"), "{error}");
+    }
+
+    #[test]
+    fn error_lists_the_variables_of_a_seat() {
+        let error = filler("join", 4, &[]).render("argument 1", "{{ peer }}");
+
+        let error = error.unwrap_err().to_string();
+        let seat_variables = "; a seat defines seat, ordinal, create, peers; ";
+        assert!(error.contains(seat_variables), "{error}");
     }
 
     #[test]
