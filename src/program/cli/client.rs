@@ -5,7 +5,7 @@ mod keep_alive;
 
 use std::{
     fs::{self, File},
-    io,
+    io, mem,
     net::IpAddr,
     net::Ipv4Addr,
     net::Ipv6Addr,
@@ -170,7 +170,8 @@ impl Client {
         }
     }
 
-    /// Sends the `PUT` requests over one connection. One fails if the agent closes it just then, so the caller must repeat them.
+    /// Sends the `GET` and `PUT` requests over one connection. A `PUT` fails if the agent closes it just then, so the caller
+    /// must repeat those.
     pub(crate) fn with_keep_alive(self, keep_alive: &KeepAlive) -> Self {
         Self {
             keep_alive: Some(keep_alive.clone()),
@@ -377,28 +378,23 @@ impl Client {
     ) -> Result<RawApiResponse, ClientError> {
         let within = wait.saturating_add(RESPONSE_TIMEOUT);
         let response = async {
-            // Only the periodic `PUT` reports of `exec` reuse a connection. A report that fails on it is not retried
-            // here, because the next one follows.
-            let keep_alive = if method == Method::PUT {
-                self.keep_alive.as_ref()
-            } else {
-                None
-            };
-            let connection = match keep_alive.and_then(KeepAlive::take) {
-                Some(idle) => idle,
-                None => self.connect().await?,
-            };
+            let can_reuse = method == Method::GET || method == Method::PUT;
+            let keep_alive = self.keep_alive.as_ref().filter(|_idle| can_reuse);
+            let mut body = body;
 
-            let (response, connection) = self.exchange(connection, method, path, body).await?;
-            let index = response.headers().get(INDEX_HEADER);
-            let index = index.and_then(|index| index.to_str().ok()?.parse().ok());
-            let body = response.into_body().collect().await;
-            let body = body.map_err(|error| self.broken(error))?.to_bytes();
-
-            if let Some(keep_alive) = keep_alive {
-                keep_alive.put(connection);
+            if let Some(keep_alive) = keep_alive
+                && let Some(idle) = keep_alive.take().await
+            {
+                let sent = self.send_on(idle, method.clone(), path, mem::take(&mut body));
+                match sent.await {
+                    // A busy agent closes idle connections. A `GET` has no body, so it can be sent again.
+                    Err(ClientError::Broken { .. }) if method == Method::GET => {}
+                    response => return response,
+                }
             }
-            Ok(RawApiResponse { index, body })
+
+            let connection = self.connect().await?;
+            self.send_on(connection, method, path, body).await
         };
 
         match tokio::time::timeout(within, response).await {
@@ -408,6 +404,26 @@ impl Client {
                 within,
             }),
         }
+    }
+
+    /// Sends one request on `connection`, reads the whole response, and keeps the connection if this client does.
+    async fn send_on(
+        &self,
+        connection: Connection,
+        method: Method,
+        path: &str,
+        body: Body,
+    ) -> Result<RawApiResponse, ClientError> {
+        let (response, connection) = self.exchange(connection, method, path, body).await?;
+        let index = response.headers().get(INDEX_HEADER);
+        let index = index.and_then(|index| index.to_str().ok()?.parse().ok());
+        let body = response.into_body().collect().await;
+        let body = body.map_err(|error| self.broken(error))?.to_bytes();
+
+        if let Some(keep_alive) = &self.keep_alive {
+            keep_alive.put(connection);
+        }
+        Ok(RawApiResponse { index, body })
     }
 
     async fn connect(&self) -> Result<Connection, ClientError> {
@@ -616,7 +632,67 @@ fn operator_name() -> Option<PersonName> {
 mod tests {
     use std::os::unix::net::UnixListener;
 
+    use tokio::io::{AsyncBufReadExt as _, BufReader};
+
     use super::*;
+
+    /// Sends three `GET` requests to a server that closes a connection on receiving a request beyond
+    /// `responses_per_connection`, and returns the number of connections.
+    async fn count_connections(responses_per_connection: usize) -> usize {
+        let temp = tempfile::tempdir().unwrap();
+        let socket = temp.path().join("api");
+        let listener = tokio::net::UnixListener::bind(&socket).unwrap();
+        let client = Client::new(HttpAddr::Unix(socket), None);
+        let client = client.with_keep_alive(&KeepAlive::default());
+
+        let mut connections = 0;
+        let serve = async {
+            loop {
+                let (stream, _) = listener.accept().await.unwrap();
+                connections += 1;
+                respond(stream, responses_per_connection).await;
+            }
+        };
+        let ask = async {
+            for _ in 0..3 {
+                client.get("/livez", Duration::ZERO).await.unwrap();
+            }
+        };
+        tokio::select! {
+            () = serve => {}
+            () = Box::pin(ask) => {}
+        }
+        connections
+    }
+
+    async fn respond(mut stream: UnixStream, responses: usize) {
+        let (reader, mut writer) = stream.split();
+        let mut lines = BufReader::new(reader).lines();
+
+        let mut sent = 0;
+        while let Some(line) = lines.next_line().await.unwrap() {
+            if !line.is_empty() {
+                continue;
+            }
+            if sent == responses {
+                return;
+            }
+
+            let response = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok";
+            writer.write_all(response).await.unwrap();
+            sent += 1;
+        }
+    }
+
+    #[tokio::test]
+    async fn reads_share_a_connection() {
+        assert_eq!(count_connections(3).await, 1);
+    }
+
+    #[tokio::test]
+    async fn read_is_repeated_if_the_agent_closes_the_kept_connection() {
+        assert_eq!(count_connections(1).await, 3);
+    }
 
     #[tokio::test]
     async fn frozen_agent_with_a_full_queue_is_not_taken_for_a_stopped_one() {

@@ -1,4 +1,4 @@
-//! Keeps a connection to the agent open between the reports of `exec`.
+//! Keeps a connection to the agent open between requests.
 
 use axum::body::Body;
 use hyper::client::conn::http1::SendRequest;
@@ -11,14 +11,16 @@ pub(super) struct Connection {
     pub(super) _task: JoinSet<hyper::Result<()>>,
 }
 
-/// The idle connection of one reporting loop. It outlasts the loop's clients, each of which reads the API token again.
+/// The idle connection of a series of requests. It can outlast their clients, each of which reads the API token again.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct KeepAlive(watch::Sender<Option<Connection>>);
 
 impl KeepAlive {
-    pub(super) fn take(&self) -> Option<Connection> {
-        let idle = self.0.send_replace(None);
-        idle.filter(|connection| connection.sender.is_ready())
+    /// Returns the connection, unless the agent has closed it.
+    pub(super) async fn take(&self) -> Option<Connection> {
+        let mut idle = self.0.send_replace(None)?;
+        idle.sender.ready().await.ok()?;
+        Some(idle)
     }
 
     pub(super) fn put(&self, connection: Connection) {

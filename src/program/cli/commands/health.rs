@@ -11,7 +11,7 @@ use clap::Args;
 use super::members::enum_parser;
 use crate::cli::{
     api_flags::ApiFlags,
-    client::{Client, ClientError},
+    client::{Client, ClientError, KeepAlive},
     error::CliError,
     output::{Outcome, Output},
 };
@@ -51,6 +51,8 @@ pub(crate) async fn run(args: HealthArgs, output: &mut Output<'_>) -> Result<Out
 
 /// Collects from the agent what the health conditions are judged on.
 pub(super) async fn fetch_evidence(client: &Client) -> Result<HealthEvidence, ClientError> {
+    let client = client.clone().with_keep_alive(&KeepAlive::default());
+
     // A peek does not make the agent record that the server has been given its bootstrap decision.
     let known = client.peek_bootstrap().await?;
     let info: api::Info = client.get_json("/v1/info").await?;
