@@ -202,6 +202,13 @@ fn parse(program: clap::Command, words: Vec<OsString>) -> Result<ArgMatches, cla
         .map_err(|error| flag_compat::with_advice(error, &words))
 }
 
+/// Parses the `words` of one subcommand, which begin with its name.
+fn parse_flags<A: Args>(words: &[OsString]) -> Option<A> {
+    let command = flag_compat::with_expanded_paths(A::augment_args(clap::Command::new("command")));
+    let matches = command.try_get_matches_from(words).ok()?;
+    A::from_arg_matches(&matches).ok()
+}
+
 impl Invocation {
     /// Parses this process's command line.
     ///
@@ -221,6 +228,10 @@ impl Invocation {
                 Options::augment_args(clap::Command::new("agent")).try_get_matches_from(&words)
         {
             return Ok(Self::Agent(Options::from_arg_matches(&matches)?.into()));
+        }
+
+        if let Some(command) = words.get(1..).and_then(Command::parse_alone) {
+            return Ok(Self::Command(command.into()));
         }
 
         let cli = Cli::from_arg_matches(&parse(program(), words)?)?;
@@ -264,6 +275,47 @@ fn is_of_system_unit(options: &Options) -> bool {
 }
 
 impl Command {
+    /// Parses a subcommand without building the others, which would cost more than running it. `words` begin with its
+    /// name. Returns `None` if the full parser is needed: for the help, an error, or a command that is run only once.
+    ///
+    /// clap's `defer` cannot do this, because the help and the path arguments are adapted before a command is built.
+    fn parse_alone(words: &[OsString]) -> Option<Self> {
+        match words.first()?.to_str()? {
+            "members" => parse_flags(words).map(Self::Members),
+            "rtt" => parse_flags(words).map(Self::Rtt),
+            "monitor" => parse_flags(words).map(Self::Monitor),
+            "reachability" => parse_flags(words).map(Self::Reachability),
+            "quorum" => parse_flags(words).map(Self::Quorum),
+            "bootstrap" => parse_flags(words).map(Self::Bootstrap),
+            "discovery" => parse_flags(words).map(Self::Discovery),
+            "self" => parse_flags(words).map(Self::Myself),
+            "info" => parse_flags(words).map(Self::Info),
+            "wait" => parse_flags(words).map(Self::Wait),
+            "peers" => parse_flags(words).map(Self::Peers),
+            "exec" => parse_flags(words).map(Self::Exec),
+            "join" => parse_flags(words).map(Self::Join),
+            "voters" => parse_flags(words).map(Self::Voters),
+            "leave" => parse_flags(words).map(Self::Leave),
+            "forget" => parse_flags(words).map(Self::Forget),
+            "discover" => parse_flags(words).map(Self::Discover),
+            "health" => parse_flags(words).map(Self::Health),
+            "config" => parse_flags(words).map(Self::Config),
+            "tags" => parse_flags(words).map(Self::Tags),
+            "keys" => parse_flags(words).map(Self::Keys),
+            "debug" => parse_flags(words).map(Self::Debug),
+            "event" => parse_flags(words).map(Self::Event),
+            "status" => parse_flags(words).map(Self::Status),
+            "servers" => parse_flags(words).map(Self::Servers),
+            "drain" => parse_flags(words).map(Self::Drain),
+            "tls" => parse_flags(words).map(Self::Tls),
+            "maintenance" => parse_flags(words).map(Self::Maintenance),
+            "backup" => parse_flags(words).map(Self::Backup),
+            "clone" => parse_flags(words).map(Self::Clone),
+            "copy-binary" => parse_flags(words).map(Self::CopyBinary),
+            _ => None,
+        }
+    }
+
     /// Runs the subcommand. `interrupt` completes when the user asks a long-running command to stop.
     pub(crate) async fn run(
         self,
@@ -321,5 +373,56 @@ impl Command {
             Self::CopyBinary(args) => copy_binary::run(&args, output),
         };
         outcome.map(Completion::from)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The commands that only the full parser knows.
+    const RUN_ONCE: [&str; 7] = [
+        "completions",
+        "demo",
+        "eject",
+        "keygen",
+        "man",
+        "secrets",
+        "setup",
+    ];
+
+    /// Command lines for the commands that need arguments, and have no example in the help.
+    const FURTHER_LINES: [&str; 4] = [
+        "rtt host-1",
+        "join host-1",
+        "copy-binary ~/agent",
+        "peers --data-dir=~/data",
+    ];
+
+    #[test]
+    fn command_alone_is_parsed_as_by_the_full_parser() {
+        let definition = program();
+        let names = Vec::from_iter(definition.get_subcommands().map(clap::Command::get_name));
+        let examples = help::EXAMPLES.iter().map(|(_, line, _)| *line);
+        let mut unparsed = names.clone();
+
+        for line in names.into_iter().chain(examples).chain(FURTHER_LINES) {
+            let words = shlex::split(&format!("chronik-agent {line}")).unwrap();
+            let words = Vec::from_iter(words.into_iter().map(OsString::from));
+            let Some(alone) = Command::parse_alone(&words[1..]) else {
+                continue;
+            };
+
+            unparsed.retain(|name| words[1] != **name);
+            let full = Cli::from_arg_matches(&parse(program(), words).unwrap()).unwrap();
+            assert_eq!(
+                format!("{alone:?}"),
+                format!("{:?}", full.command.unwrap()),
+                "{line}"
+            );
+        }
+
+        unparsed.sort_unstable();
+        assert_eq!(unparsed, RUN_ONCE);
     }
 }
