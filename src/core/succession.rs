@@ -86,7 +86,7 @@ pub use self::{
     inventory::{Inventory, InventoryRequest},
     list_state::ListState,
     notes::Obstacle,
-    peers::{CreatorRefused, NoPeers, Peer, PeerStatus, Peers},
+    peers::{Awaited, CreatorRefused, NoPeers, Peer, PeerStatus, Peers, SeatsVersion},
     policy::{replaces_voters, seeks_vote, unlisted_hosts, waiting_hosts},
     renewal::RenewalRefused,
     voter_hosts::VoterHosts,

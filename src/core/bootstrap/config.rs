@@ -66,7 +66,8 @@ pub enum ServerJoinMethod {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BallotTiming {
     /// Time for which the set of eligible servers must be stable before a ballot. It must exceed the time that gossip
-    /// takes to discover all servers that start together.
+    /// takes to discover all servers that start together. No event can replace it: a server that is not among the seeds
+    /// yet, and may know a cluster, shows itself only when it dials in.
     pub settle: Duration,
     /// How long to wait for an unresponsive initial cluster member. A Paxos ballot first requires the vote of
     /// every proposed initial member; after this timeout, any quorum is enough.

@@ -5,7 +5,7 @@ use std::time::Instant;
 use super::{Machine, voter_succession::surroundings};
 use crate::{
     bootstrap::DataLoss,
-    succession::{Asker, CreatorRefused, NoPeers, Peers, RecordAs, SeatReport},
+    succession::{Asker, CreatorRefused, NoPeers, Peers, RecordAs, SeatReport, SeatsVersion},
 };
 
 impl Machine {
@@ -24,6 +24,12 @@ impl Machine {
         }
         self.refresh_tracker.mark_outdated();
         answer
+    }
+
+    /// Returns the version of the seats. A request that is [`NoPeers::awaited`] is worth repeating once it has changed.
+    pub fn seats_version(&self) -> Option<SeatsVersion> {
+        let cluster = self.bootstrap.cluster()?;
+        self.voters.succession.seats_version(cluster.id)
     }
 
     /// Checks a report before the caller passes it to [`Self::server_attests`] or [`Self::server_begins`].

@@ -81,6 +81,10 @@ impl<'a> Surroundings<'a> {
         if has_other_data || may_be_copy || matches!(decision, Decision::Conflict(_)) {
             return Err(NoPeers::NoCluster);
         }
-        self.view(succession).ok_or(NoPeers::NoCluster)
+        match self.view(succession) {
+            Some(view) => Ok(view),
+            None if decision.awaits_only_ballot() => Err(NoPeers::Bootstrapping),
+            None => Err(NoPeers::NoCluster),
+        }
     }
 }

@@ -53,12 +53,22 @@ pub enum PeerStatus {
     Gone,
 }
 
+/// Identifies a cluster's seats. Each ballot about them yields a new version.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SeatsVersion {
+    pub(super) cluster_id: ClusterId,
+    pub(super) index: u64,
+}
+
 /// The reason why a server gets no peers yet.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NoPeers {
     /// The reasons of the bootstrap decision say why.
     #[error("this agent has no cluster that its server may join")]
     NoCluster,
+    /// The same, but only the bootstrap's own timers and ballot are left.
+    #[error("the agents are about to agree on a cluster")]
+    Bootstrapping,
     #[error(
         "a server lists the voters, so the agents keep no seats: use `voters` from /v1/bootstrap"
     )]
@@ -107,7 +117,27 @@ pub enum NoPeers {
     SeatChanged(u32),
 }
 
+/// What stands between a server and its answer, if the [`SeatsVersion`] changes once that is over.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Awaited {
+    /// The agents need nobody else to finish it.
+    Ballot,
+    /// It may be starting at this moment, or never.
+    OtherServer,
+}
+
 impl NoPeers {
+    /// Returns what the answer waits for, or `None` if no change of the seats is in sight.
+    pub fn awaited(&self) -> Option<Awaited> {
+        if matches!(self, Self::Bootstrapping | Self::Agreeing) {
+            Some(Awaited::Ballot)
+        } else if matches!(self, Self::AwaitingSeats(_) | Self::AwaitingCreator(_)) {
+            Some(Awaited::OtherServer)
+        } else {
+            None
+        }
+    }
+
     /// Returns true if it is useless to repeat the request.
     pub fn is_final(&self) -> bool {
         matches!(

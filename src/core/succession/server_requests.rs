@@ -8,10 +8,10 @@ use super::{
     creator::Asker,
     identity::{DataIdentity, Presented},
     intent::CreatorOrder,
-    peers::{CreatorRefused, NoPeers, Peers, Seating},
+    peers::{CreatorRefused, NoPeers, Peers, Seating, SeatsVersion},
     view::SuccessionView,
 };
-use crate::bootstrap::DataLoss;
+use crate::bootstrap::{ClusterId, DataLoss};
 
 /// Time for which a server counts as waiting after a request. The manual's commands repeat theirs every second.
 const WAITING_TIME: Duration = Duration::from_secs(5);
@@ -45,6 +45,13 @@ impl Succession {
             Err(_) => {}
         }
         answer
+    }
+
+    /// Returns the version of the seats, if this node knows those of the cluster `cluster_id`.
+    pub(crate) fn seats_version(&self, cluster_id: ClusterId) -> Option<SeatsVersion> {
+        let (id, consensus) = self.current.as_ref()?;
+        let index = consensus.seats()?.index;
+        (*id == cluster_id).then_some(SeatsVersion { cluster_id, index })
     }
 
     /// Takes the identity that comes with the local server's report, or `None` if that has none.

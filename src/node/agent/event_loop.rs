@@ -56,7 +56,9 @@ use super::{
 };
 use crate::{
     handle::{
-        Command, operator_requests::QueuedChangeRequest, peers_link::PeersRequest,
+        Command,
+        operator_requests::QueuedChangeRequest,
+        peers_link::{PeersInbox, PeersRequest},
         planner_link::PlannerMessage,
     },
     net::{
@@ -101,7 +103,7 @@ pub(super) struct EventLoopInputs {
     pub(super) datagrams: Datagrams,
     pub(super) commands: mpsc::Receiver<Command>,
     pub(super) planner: mpsc::Receiver<PlannerMessage>,
-    pub(super) peers: mpsc::Receiver<PeersRequest>,
+    pub(super) peers: PeersInbox,
     pub(super) requests: mpsc::Receiver<Request>,
     pub(super) provider_updates: ProviderUpdates,
     /// `None` if a driver watches the server.
@@ -338,7 +340,7 @@ impl EventLoop {
             Some(Ok(dial)) = self.tcp.in_flight.join_next() => WakeReason::DialCompleted(dial),
             Some(command) = self.inputs.commands.recv() => WakeReason::Command(command),
             Some(message) = self.inputs.planner.recv() => WakeReason::Planner(Box::new(message)),
-            Some(request) = self.inputs.peers.recv() => WakeReason::Peers(request),
+            Some(request) = self.inputs.peers.requests.recv() => WakeReason::Peers(request),
             Some(input) = self.sources.operator.next_input() => WakeReason::Recovery(input),
             Some(report) = self.sources.view.next_report() => WakeReason::Probe(report),
             () = self.sources.channels.refresh.notified() => WakeReason::Refresh,
@@ -481,7 +483,7 @@ impl EventLoop {
             self.rpc_router
                 .handle_planner_message(message, &mut self.machine, now);
         }
-        if let Ok(request) = self.inputs.peers.try_recv() {
+        if let Ok(request) = self.inputs.peers.requests.try_recv() {
             peers::handle_request(request, &mut self.machine, &mut self.replies, now);
         }
         for input in self.sources.operator.queued_inputs() {
@@ -674,6 +676,7 @@ impl EventLoop {
         // A probe gets little time for its first response, so the time that this iteration has taken must not count.
         self.sources.view.run_probes(now + now.elapsed());
         self.flush_replies();
+        self.inputs.peers.publish(self.machine.seats_version());
 
         // The loop ends at the deadline even if the leave has not been announced.
         if self

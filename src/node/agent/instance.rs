@@ -245,7 +245,7 @@ impl Agent {
         let (request_tx, request_rx) = mpsc::channel(CHANNEL_CAPACITY);
         let (update_tx, update_rx) = mpsc::channel(CHANNEL_CAPACITY);
         let (planner_tx, planner_rx) = mpsc::channel(1);
-        let (peers_tx, peers_rx) = mpsc::channel(CHANNEL_CAPACITY);
+        let (peers_link, peers_inbox) = PeersLink::new(CHANNEL_CAPACITY);
         let (change_tx, change_rx) = mpsc::channel(membership_rpc::MAX_QUEUED_REQUESTS);
         let (key_change_tx, key_change_rx) = mpsc::channel(key_reload::MAX_QUEUED_CHANGES);
 
@@ -259,7 +259,7 @@ impl Agent {
             datagrams,
             commands: command_rx,
             planner: planner_rx,
-            peers: peers_rx,
+            peers: peers_inbox,
             requests: request_rx,
             provider_updates: provider_updates::ProviderUpdates::new(update_rx),
             crash_watch,
@@ -287,7 +287,7 @@ impl Agent {
         let sources = SnapshotSources::new(&about, &pollers, loop_hooks, &remembered);
         let (publisher, snapshots) = Publisher::new(&machine, about, &sources);
         let mut handle = operator.attach(create_handle(snapshots, command_tx, &sources, &config));
-        handle.peers = PeersLink::new(peers_tx);
+        handle.peers = peers_link;
         let channels = &handle.channels;
         channels.is_draining.send_replace(is_draining);
         channels.replace_after.send_replace(config.replace_failed.0);

@@ -1,11 +1,14 @@
-//! Carries the requests about the seats to the event loop.
+//! Carries the requests about the seats to the event loop, and the news of their changes back.
+
+use std::future::pending;
 
 use chronik_core::{
     bootstrap::DataLoss,
-    succession::SeatReport,
-    succession::{Asker, CreatorRefused, NoPeers, Peers, RecordAs, RenewalRefused},
+    succession::{
+        Asker, CreatorRefused, NoPeers, Peers, RecordAs, RenewalRefused, SeatReport, SeatsVersion,
+    },
 };
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 
 use super::error::{HandleError, Stopped};
 
@@ -42,13 +45,62 @@ pub(crate) enum PeersRequest {
     },
 }
 
-/// The API's end of the channel. It is unconnected in a handle that an embedder has created.
+/// The event loop's end of the link.
+#[derive(Debug)]
+pub(crate) struct PeersInbox {
+    pub(crate) requests: mpsc::Receiver<PeersRequest>,
+    version: watch::Sender<Option<SeatsVersion>>,
+}
+
+impl PeersInbox {
+    /// Wakes the requests that wait for a change of the seats, if `version` is one.
+    pub(crate) fn publish(&self, version: Option<SeatsVersion>) {
+        self.version
+            .send_if_modified(|known| std::mem::replace(known, version) != version);
+    }
+}
+
+/// The API's end of the link. It is unconnected in a handle that an embedder has created.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct PeersLink(Option<mpsc::Sender<PeersRequest>>);
+pub(crate) struct PeersLink(Option<Connection>);
+
+#[derive(Debug, Clone)]
+struct Connection {
+    requests: mpsc::Sender<PeersRequest>,
+    version: watch::Receiver<Option<SeatsVersion>>,
+}
 
 impl PeersLink {
-    pub(crate) fn new(requests: mpsc::Sender<PeersRequest>) -> Self {
-        Self(Some(requests))
+    /// Creates both ends of a link that queues up to `capacity` requests.
+    pub(crate) fn new(capacity: usize) -> (Self, PeersInbox) {
+        let (request_tx, request_rx) = mpsc::channel(capacity);
+        let (version_tx, version_rx) = watch::channel(None);
+
+        let connection = Connection {
+            requests: request_tx,
+            version: version_rx,
+        };
+        let inbox = PeersInbox {
+            requests: request_rx,
+            version: version_tx,
+        };
+        (Self(Some(connection)), inbox)
+    }
+
+    /// Completes with the first change of the seats after this call, or when the agent stops. Call it before the
+    /// request whose answer the change would outdate.
+    pub(crate) fn next_change(&self) -> impl Future<Output = ()> + use<> {
+        let mut version = self.0.as_ref().map(|link| link.version.clone());
+        if let Some(version) = &mut version {
+            version.mark_unchanged();
+        }
+
+        async move {
+            match version {
+                Some(mut version) => version.changed().await.unwrap_or_default(),
+                None => pending().await,
+            }
+        }
     }
 
     /// Returns this host's seat and peers, once anything that the answer depends on is on disk.
@@ -108,7 +160,7 @@ impl PeersLink {
         &self,
         request: impl FnOnce(Reply<T, R>) -> PeersRequest,
     ) -> Result<T, HandleError<R>> {
-        let requests = self.0.as_ref().ok_or(Stopped)?;
+        let requests = &self.0.as_ref().ok_or(Stopped)?.requests;
         let (reply, answer) = oneshot::channel();
 
         requests.send(request(reply)).await.map_err(|_| Stopped)?;

@@ -44,6 +44,18 @@ impl Decision {
             Self::Bootstrap(_) | Self::Resume(_) | Self::Join(_) => &[],
         }
     }
+
+    /// Returns true if this is a wait although every precondition of a bootstrap holds.
+    pub(crate) fn awaits_only_ballot(&self) -> bool {
+        matches!(
+            self.reasons(),
+            [Reason::Settling
+                | Reason::AboutToAgree
+                | Reason::Agreeing { .. }
+                | Reason::Unanswered { .. }
+                | Reason::Saving]
+        )
+    }
 }
 
 /// The cluster that a decision refers to, and the local server's role in it.

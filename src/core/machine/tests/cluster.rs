@@ -5,7 +5,9 @@ use std::{collections::BTreeMap, fmt::Display};
 use super::*;
 use crate::{
     bootstrap::DataLoss,
-    succession::{Asker, DataIdentity, Going, NoPeers, PeerStatus, Peers, RecordAs, SeatReport},
+    succession::{
+        Asker, DataIdentity, Going, NoPeers, PeerStatus, Peers, RecordAs, SeatReport, SeatsVersion,
+    },
 };
 
 /// Time in which every ballot ends, and a stopped agent is declared failed and can be replaced.
@@ -24,6 +26,16 @@ pub(super) enum Data {
     Of(u32),
     Unidentified,
     OfOtherCluster,
+}
+
+/// The progress of the command that starts an empty server.
+#[derive(Debug, Default)]
+struct Launcher {
+    agent: u8,
+    peers: Option<Peers>,
+    /// The version of the seats when its last request was refused.
+    refused_at: Option<Option<SeatsVersion>>,
+    is_done: bool,
 }
 
 /// Agent 1 is named `n1`, and runs on host 1. So does agent 11, which has a new state directory.
@@ -155,6 +167,62 @@ impl Agents {
 
     pub(super) fn wait(&mut self) {
         self.settle("wait".to_owned());
+    }
+
+    /// Starts three agents together, and a launcher on each as soon as they have met. A launcher repeats its request only
+    /// after a change of the seats, as the API does. Returns the time until all servers may start, and their answers.
+    pub(super) fn launch_together(&mut self) -> (Duration, Vec<Peers>) {
+        let began = self.now;
+        for agent in [1, 2, 3] {
+            let machine = self.boot(agent);
+            self.running.insert(agent, machine);
+        }
+        self.advance(SECOND / 2);
+
+        let mut launchers = Vec::new();
+        for agent in [1, 2, 3] {
+            self.record_report(agent, Data::Empty).unwrap();
+            launchers.push(Launcher {
+                agent,
+                ..Launcher::default()
+            });
+        }
+
+        while !launchers.iter().all(|launcher| launcher.is_done) {
+            assert!(self.now < began + SETTLING_TIME, "{launchers:?}");
+            for launcher in launchers.iter_mut().filter(|launcher| !launcher.is_done) {
+                self.advance_launcher(launcher);
+            }
+            self.advance(Duration::from_millis(1));
+        }
+
+        let answers = launchers.into_iter().filter_map(|launcher| launcher.peers);
+        (self.now - began, answers.collect())
+    }
+
+    fn advance_launcher(&mut self, launcher: &mut Launcher) {
+        let now = self.now;
+        let agent = launcher.agent;
+        let version = self.machine(agent).seats_version();
+        if launcher.refused_at == Some(version) {
+            return;
+        }
+
+        let result = match &launcher.peers {
+            None => {
+                let answer = self.machine(agent).ask_for_peers(Asker::Launcher, now);
+                answer.map(|peers| launcher.peers = Some(peers))
+            }
+            Some(peers) => {
+                let report = self.seat_report(agent, Data::Starting(peers.ordinal));
+                let checked = self.machine(agent).check_report(report, now);
+                checked.map(|_record_as| launcher.is_done = true)
+            }
+        };
+        if let Err(reason) = result {
+            assert!(reason.awaited().is_some(), "{reason}");
+            launcher.refused_at = Some(version);
+        }
     }
 
     fn boot(&mut self, agent: u8) -> Machine {

@@ -5,7 +5,7 @@
 
 use super::cluster::{Agents, Data};
 use crate::{
-    bootstrap::DataLoss,
+    bootstrap::{BallotTiming, DataLoss},
     succession::{Asker, Going, Participation},
 };
 
@@ -29,6 +29,17 @@ fn launchers_create_one_cluster() {
     agents.report(4, Data::Empty);
 
     assert_transcript(&agents, "launchers_create_one_cluster");
+}
+
+/// The settle time is the only fixed wait, and each later step announces itself by a new version of the seats.
+#[test]
+fn launchers_that_wait_for_changes_start_soon_after_the_settle_time() {
+    let (elapsed, answers) = Agents::new().launch_together();
+
+    let creating_seats = answers.iter().filter(|it| it.create).map(|it| it.seat);
+    assert_eq!(Vec::from_iter(creating_seats), [1]);
+    let settle = BallotTiming::LAN.settle;
+    assert!((settle..settle * 3 / 2).contains(&elapsed), "{elapsed:?}");
 }
 
 #[test]

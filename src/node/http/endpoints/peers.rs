@@ -9,12 +9,12 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use chronik_core::succession::{Asker, CREATOR_ORDER_TIMEOUT, DataIdentity, NoPeers, Peers};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::{
     bootstrap::data_loss_consent,
     local_server::{ReportOrigin, parse_bool, record_report},
-    seat_requests::{RECHECK_INTERVAL, ask, explain, unavailable},
+    seat_requests::{ask, explain, unavailable},
 };
 use crate::{
     api::{bootstrap::ServerRequest, peers as schema},
@@ -121,11 +121,12 @@ pub(crate) async fn appoint_creator(
 
     let appointed = async {
         loop {
+            let change = api.handle.peers.next_change();
             let peers = ask(&api, Asker::Observer).await?;
             if peers.create {
                 return Ok(ok_response(json(&to_api(peers))));
             }
-            sleep(RECHECK_INTERVAL).await;
+            change.await;
         }
     };
     timeout(CREATOR_ORDER_TIMEOUT, appointed)

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use axum::http::StatusCode;
-use chronik_core::succession::{Asker, NoPeers, Peers, RecordAs, Refusal, SeatReport};
-use tokio::time::{sleep, timeout};
+use chronik_core::succession::{Asker, Awaited, NoPeers, Peers, RecordAs, Refusal, SeatReport};
+use chronik_os::clock::now;
+use tokio::time::timeout;
 
 use super::bootstrap::to_api_bootstrap;
 use crate::{
@@ -12,9 +13,12 @@ use crate::{
     http::{response::problem::Problem, state::Api},
 };
 
-/// Time for which a request waits for a ballot. That takes two round trips, and a write for each.
+/// Time for which a request waits for ballots. Each takes two round trips and two writes, and a bootstrap begins with a
+/// second in which its hosts must stay the same.
 const BALLOT_WAIT: Duration = Duration::from_secs(3);
-pub(super) const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// Time for which it waits for the next step of another host's server. One that is already running takes that step at
+/// once, or after the 200 ms between two requests of `peers`. Otherwise the caller should soon learn which host to start.
+const SERVER_WAIT: Duration = Duration::from_millis(500);
 
 /// Fails if the reported data may not start on this host, or if the server may not create its cluster.
 pub(super) async fn check_report(
@@ -27,8 +31,12 @@ pub(super) async fn check_report(
 /// Waits briefly until most voters have stored that this host's seat is full. Without them, the server starts anyway.
 pub(super) async fn await_full_seat(api: &Api) {
     let agreed = async {
-        while api.handle.peers.is_report_pending().await {
-            sleep(RECHECK_INTERVAL).await;
+        loop {
+            let change = api.handle.peers.next_change();
+            if !api.handle.peers.is_report_pending().await {
+                return;
+            }
+            change.await;
         }
     };
     timeout(BALLOT_WAIT, agreed).await.ok();
@@ -38,20 +46,44 @@ pub(super) async fn ask(api: &Api, asker: Asker) -> Result<Peers, Problem> {
     after_ballot(api, || api.handle.peers.ask(asker)).await
 }
 
-/// Repeats `request` for a short time while its answer depends on a ballot.
+/// Repeats `request` after each change of the seats, for a short time, while its answer depends on one.
 async fn after_ballot<T, F>(api: &Api, request: impl Fn() -> F) -> Result<T, Problem>
 where
     F: Future<Output = Result<T, HandleError<NoPeers>>>,
 {
-    let mut rechecks = BALLOT_WAIT.as_millis() / RECHECK_INTERVAL.as_millis();
+    let next_change = || api.handle.peers.next_change();
+    match repeat_on_change(request, next_change).await {
+        Ok(answer) => Ok(answer),
+        Err(HandleError::Refused(reason)) => Err(explain(api, &reason)),
+        Err(error) => Err(error.into()),
+    }
+}
+
+async fn repeat_on_change<T, F, C>(
+    request: impl Fn() -> F,
+    next_change: impl Fn() -> C,
+) -> Result<T, HandleError<NoPeers>>
+where
+    F: Future<Output = Result<T, HandleError<NoPeers>>>,
+    C: Future<Output = ()>,
+{
+    let began = now();
     loop {
-        match request().await {
-            Ok(answer) => return Ok(answer),
-            Err(HandleError::Refused(NoPeers::Agreeing)) if rechecks > 0 => rechecks -= 1,
-            Err(HandleError::Refused(reason)) => return Err(explain(api, &reason)),
-            Err(error) => return Err(error.into()),
+        let change = next_change();
+        let awaited = match request().await {
+            Err(HandleError::Refused(reason)) if let Some(awaited) = reason.awaited() => awaited,
+            answer => return answer,
+        };
+
+        let remaining = BALLOT_WAIT.saturating_sub(began.elapsed());
+        let patience = match awaited {
+            Awaited::Ballot => remaining,
+            Awaited::OtherServer => remaining.min(SERVER_WAIT),
+        };
+        if remaining.is_zero() || timeout(patience, change).await.is_err() {
+            // The reason may have changed without the seats, as when the quorum is lost.
+            return request().await;
         }
-        sleep(RECHECK_INTERVAL).await;
     }
 }
 
@@ -64,7 +96,8 @@ pub(super) fn explain(api: &Api, reason: &NoPeers) -> Problem {
     if reason.is_final() {
         return Problem::conflict(reason);
     }
-    if *reason == NoPeers::NoCluster && snapshot.founding.decision.group().is_none() {
+    let lacks_cluster = matches!(reason, NoPeers::NoCluster | NoPeers::Bootstrapping);
+    if lacks_cluster && snapshot.founding.decision.group().is_none() {
         return unavailable(to_api_bootstrap(&snapshot.founding, &snapshot).why());
     }
     unavailable(reason.to_string())
@@ -76,33 +109,67 @@ pub(super) fn unavailable(detail: impl Into<String>) -> Problem {
 
 #[cfg(test)]
 mod tests {
-    use std::{cell::Cell, future::ready};
+    use std::{
+        cell::Cell,
+        future::{pending, ready},
+    };
+
+    use chronik_core::bootstrap::DisplayList;
 
     use super::*;
-    use crate::http::fixture;
+
+    /// Returns whether a request that is refused five times gets its answer, and how often it is sent.
+    async fn outcome(refusal: NoPeers, do_seats_change: bool) -> (bool, u32) {
+        let requests = Cell::new(0);
+        let request = || {
+            requests.set(requests.get() + 1);
+            ready(if requests.get() > 5 {
+                Ok(())
+            } else {
+                Err(HandleError::Refused(refusal.clone()))
+            })
+        };
+        let next_change = || async move {
+            if !do_seats_change {
+                pending::<()>().await;
+            }
+        };
+
+        let answer = repeat_on_change(request, next_change).await;
+        (answer.is_ok(), requests.get())
+    }
+
+    fn awaited_refusals() -> [NoPeers; 4] {
+        [
+            NoPeers::Bootstrapping,
+            NoPeers::Agreeing,
+            NoPeers::AwaitingSeats(DisplayList(vec!["n2".to_owned()])),
+            NoPeers::AwaitingCreator("n1".to_owned()),
+        ]
+    }
 
     #[tokio::test]
-    async fn request_is_repeated_only_during_a_ballot_and_only_for_three_seconds() {
-        let (api, ..) = fixture::api();
+    async fn request_is_repeated_after_each_change_that_may_answer_it() {
+        for refusal in awaited_refusals() {
+            assert_eq!(outcome(refusal.clone(), true).await, (true, 6), "{refusal}");
+        }
+    }
 
-        for (refusal, refusals, expected) in [
-            (NoPeers::Agreeing, 2, (true, 3)),
-            (NoPeers::Agreeing, 61, (false, 61)),
-            (NoPeers::NoQuorum, 2, (false, 1)),
-        ] {
-            let requests = Cell::new(0);
-            let answer = after_ballot(&api, || {
-                requests.set(requests.get() + 1);
-                ready(if requests.get() > refusals {
-                    Ok(())
-                } else {
-                    Err(HandleError::Refused(refusal.clone()))
-                })
-            });
+    #[tokio::test]
+    async fn request_is_repeated_once_if_the_seats_do_not_change() {
+        let outcomes = awaited_refusals().map(|refusal| outcome(refusal, false));
 
+        let outcomes = futures_util::future::join_all(outcomes).await;
+
+        assert_eq!(outcomes, [(false, 2); 4]);
+    }
+
+    #[tokio::test]
+    async fn other_refusals_are_returned_at_once() {
+        for refusal in [NoPeers::NoCluster, NoPeers::NoQuorum, NoPeers::NoSeat(3)] {
             assert_eq!(
-                (answer.await.is_ok(), requests.get()),
-                expected,
+                outcome(refusal.clone(), true).await,
+                (false, 1),
                 "{refusal}"
             );
         }

@@ -46,6 +46,13 @@ pub(crate) struct PeersArgs {
     timeout: Option<Duration>,
 }
 
+/// The result of one round of requests.
+enum Attempt {
+    Answered(Answer),
+    /// The seat or the creator has changed since the answer, as this message says, so the command must ask again.
+    Outdated(String),
+}
+
 struct Answer {
     peers: Peers,
     /// True if the directory had files, but no identity.
@@ -71,12 +78,13 @@ pub(crate) async fn run(args: &PeersArgs, output: &mut Output<'_>) -> Result<Out
         peers,
         has_unidentified_data,
     } = loop {
-        let answer = match &args.data_dir {
-            Some(dir) => waiting.report_during(take_seat(&client, dir)).await,
-            None => waiting.report_during(look(&client)).await,
+        let attempt = match &args.data_dir {
+            Some(dir) => waiting.report_if_overdue(take_seat(&client, dir)).await,
+            None => waiting.report_if_overdue(look(&client)).await,
         };
-        match answer {
-            Ok(answer) => break answer,
+        match attempt {
+            Ok(Attempt::Answered(answer)) => break answer,
+            Ok(Attempt::Outdated(detail)) => waiting.set_reason(detail),
             Err(error) if args.data_dir.is_none() && args.timeout.is_none() => return Err(error),
             Err(CliError::Client(ClientError::Refused {
                 status: 503,
@@ -135,17 +143,17 @@ fn check_directory(dir: &Path) -> Result<(), CliError> {
     Err(CliError::Usage(problem))
 }
 
-async fn look(client: &Client) -> Result<Answer, CliError> {
+async fn look(client: &Client) -> Result<Attempt, CliError> {
     let mut peers: Peers = client.get_json("/v1/peers?look=true").await?;
     peers.create = false;
-    Ok(Answer {
+    Ok(Attempt::Answered(Answer {
         peers,
         has_unidentified_data: false,
-    })
+    }))
 }
 
 /// Reports what is in `dir` now, because its volume may be mounted at any time, and prepares the server's start.
-async fn take_seat(client: &Client, dir: &Path) -> Result<Answer, CliError> {
+async fn take_seat(client: &Client, dir: &Path) -> Result<Attempt, CliError> {
     let data = DataDir::generic(None, dir, &[], SERVER_NAME)?;
     let found = data.inspect()?;
     let request = if found.has_state {
@@ -174,12 +182,14 @@ async fn take_seat(client: &Client, dir: &Path) -> Result<Answer, CliError> {
             joining: !peers.create,
             ..report_of_data(dir, Some(identity))
         };
-        let mut recorded: Result<Peers, _> = client.post_slow("/v1/peers", &report).await;
-        // The seat or the creator has changed since the answer, so the caller must ask again.
-        if let Err(ClientError::Refused { status, .. }) = &mut recorded
-            && *status == 409
+        let recorded: Result<Peers, _> = client.post_slow("/v1/peers", &report).await;
+        if let Err(ClientError::Refused {
+            status: 409,
+            detail,
+            ..
+        }) = recorded
         {
-            *status = 503;
+            return Ok(Attempt::Outdated(detail));
         }
         recorded?;
 
@@ -189,8 +199,8 @@ async fn take_seat(client: &Client, dir: &Path) -> Result<Answer, CliError> {
             data_watch::spawn(start)?;
         }
     }
-    Ok(Answer {
+    Ok(Attempt::Answered(Answer {
         peers,
         has_unidentified_data: request.has_state && request.ordinal.is_none(),
-    })
+    }))
 }

@@ -17,6 +17,8 @@ use crate::cli::client::ClientError;
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// The delay before the first progress message and between messages, so that short waits print nothing.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// The agent holds a request for up to 3 s while its answer depends on a ballot.
+const HELD_REQUEST_TIME: Duration = Duration::from_secs(4);
 /// The extra start-up time that a waiting command repeatedly requests from systemd, so that the unit does not time out
 /// during the wait. It is below systemd's shortest usual timeout, and far longer than a busy host needs to repeat the
 /// request.
@@ -103,6 +105,16 @@ impl<'a, 'b> WaitProgress<'a, 'b> {
                 done = &mut step => return done,
                 () = tokio::time::sleep(PROGRESS_INTERVAL) => {}
             }
+        }
+    }
+
+    /// Awaits a `request` that the agent may hold back. The last reason is probably outdated if it does, so nothing is
+    /// printed unless the response is overdue.
+    pub(crate) async fn report_if_overdue<T>(&mut self, request: impl Future<Output = T>) -> T {
+        let mut request = pin!(request);
+        match tokio::time::timeout(HELD_REQUEST_TIME, &mut request).await {
+            Ok(response) => response,
+            Err(_overdue) => self.report_during(request).await,
         }
     }
 
