@@ -1,5 +1,7 @@
 //! Measures the memory and CPU of one agent among thousands of synthetic peers: at rest, while members change, and after
 //! a third of them fall silent. Prints a JSON line for each size, and fails if a limit is exceeded.
+//!
+//! With `--serve`, it only keeps such a fleet running, for the scenario `interfaces` of `benches/peers`.
 #![expect(
     clippy::unwrap_used,
     clippy::panic,
@@ -32,6 +34,7 @@ mod synthetic {
     pub(crate) mod messages;
     pub(crate) mod meter;
     pub(crate) mod peer;
+    pub(crate) mod serve;
 }
 
 use std::{process::ExitCode, time::Duration};
@@ -44,8 +47,9 @@ use self::{
     line::{BenchResultLine, rounded},
     support::process::AgentProcess,
     synthetic::{
-        fleet::{CHANGES_PER_SECOND, Fleet, NEW_RELEASE},
+        fleet::{AgentRole, CHANGES_PER_SECOND, Fleet, NEW_RELEASE},
         meter::{PhaseUsage, count_members, get, usage_during},
+        serve::serve,
     },
 };
 
@@ -70,6 +74,9 @@ struct Args {
     /// Leave out the changes and the loss
     #[arg(long)]
     rest_only: bool,
+    /// Measure nothing, but run a fleet of this size in which the agent votes, and take commands from standard input
+    #[arg(long, value_name = "MEMBERS", value_parser = clap::value_parser!(u16).range(3..=16_384))]
+    serve: Option<u16>,
     /// Passed by cargo
     #[arg(long, hide = true)]
     bench: bool,
@@ -83,6 +90,12 @@ async fn main() -> ExitCode {
     let mut files = getrlimit(Resource::Nofile);
     files.current = files.maximum;
     setrlimit(Resource::Nofile, files).unwrap();
+
+    if let Some(size) = args.serve {
+        let peer_tasks = tokio::task::LocalSet::new();
+        peer_tasks.run_until(Box::pin(serve(size.into()))).await;
+        return ExitCode::SUCCESS;
+    }
 
     let mut code = ExitCode::SUCCESS;
     for size in args.members.iter().copied().map(usize::from) {
@@ -103,7 +116,7 @@ async fn main() -> ExitCode {
 /// Runs the phases with one fleet, prints their results, and returns the usage at rest.
 async fn measure(size: usize, args: &Args) -> PhaseUsage {
     let line = BenchResultLine::begin();
-    let (agent, fleet) = Fleet::start(size).await;
+    let (agent, fleet) = Fleet::start(size, AgentRole::NonVoter, &[]).await;
     eprintln!(
         "{size} members; the agent has pid {} and its API at {}",
         agent.pid(),

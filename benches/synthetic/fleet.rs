@@ -1,7 +1,7 @@
 //! Builds a bootstrapped fleet around one agent, and sends it the fleet's traffic.
 //!
-//! Three real voters bootstrap with the agent, and synthetic peers then take their places. The other peers sign copies
-//! of the agent's own metadata, so their records have whatever a real member announces.
+//! Real voters bootstrap with the agent, and synthetic peers then take their places. The other peers sign copies of
+//! the agent's own metadata, so their records have whatever a real member announces.
 
 use std::{cell::RefCell, net::SocketAddr, rc::Rc, time::Duration};
 
@@ -45,6 +45,13 @@ const UPDATES_PER_DATAGRAM: usize = 33;
 /// Number of datagrams that each member sends, and on average receives, in a round of gossip.
 const GOSSIP_FANOUT: u32 = 3;
 
+/// Whether the measured agent is one of the voters.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum AgentRole {
+    Voter,
+    NonVoter,
+}
+
 /// Every member but the agent.
 pub(crate) struct Fleet {
     /// The peers of `nodes`, in the same order, and then the voters.
@@ -55,10 +62,14 @@ pub(crate) struct Fleet {
 
 impl Fleet {
     /// Starts an agent and its peers, `size` members in all. Until [`Self::join`], the agent knows only the voters.
-    pub(crate) async fn start(size: usize) -> (AgentProcess, Self) {
+    pub(crate) async fn start(
+        size: usize,
+        role: AgentRole,
+        agent_flags: &[&str],
+    ) -> (AgentProcess, Self) {
         let mut rng = StdRng::seed_from_u64(1);
         let addr = SocketAddr::from((loopback(), 7946));
-        let (agent, voters) = bootstrap(addr);
+        let (agent, voters) = bootstrap(addr, role, agent_flags);
         let (state, template) = settled_state(addr, &mut rng).await;
         let view = Rc::new(FleetView {
             agent: WirePeer::new(&state.sender),
@@ -67,7 +78,7 @@ impl Fleet {
 
         let mut nodes = Vec::new();
         let mut peers = Vec::new();
-        for _ in VOTERS + 1..size {
+        for _ in voters.len() + 1..size {
             let mut node = FakeNode::new(&mut rng, (loopback(), PEER_PORT).into());
             node.epoch = view.agent.epoch();
             peers.push(
@@ -143,7 +154,12 @@ impl Fleet {
         }
     }
 
-    /// Silences every third peer, including one voter, and returns their number.
+    /// Pings the agent from one peer, and returns the time until its ack.
+    pub(crate) async fn round_trip(&self) -> Duration {
+        self.peers[0].round_trip().await
+    }
+
+    /// Silences every third peer, including at most one voter, and returns their number.
     pub(crate) fn silence_zone(&self) -> usize {
         for peer in self.peers.iter().step_by(ZONES.len()) {
             peer.silence();
@@ -196,10 +212,14 @@ impl Fleet {
 }
 
 /// Starts an agent at `addr` and the voters, and waits for their quorum.
-fn bootstrap(addr: SocketAddr) -> (AgentProcess, Vec<AgentProcess>) {
+fn bootstrap(
+    addr: SocketAddr,
+    role: AgentRole,
+    agent_flags: &[&str],
+) -> (AgentProcess, Vec<AgentProcess>) {
     let dir = TestDir::new();
     let key = dir.private_file("key", &Key::new(KEY.into()).to_text());
-    let (voter_addrs, seeds) = addrs(VOTERS);
+    let (voter_addrs, seeds) = addrs(VOTERS - usize::from(role == AgentRole::Voter));
     let flags = [
         "--retry-join",
         &seeds,
@@ -210,17 +230,26 @@ fn bootstrap(addr: SocketAddr) -> (AgentProcess, Vec<AgentProcess>) {
     ];
 
     let expect = format!("--bootstrap-expect={VOTERS}");
-    let voter_flags = [&flags[..], &[&expect, "--replace-voters"]].concat();
+    let mut voter_flags = [&flags[..], &[&expect]].concat();
+    if role == AgentRole::NonVoter {
+        voter_flags.push("--replace-voters");
+    }
     let voters: Vec<_> = voter_addrs
         .iter()
         .map(|ip| start(&format!("voter-{ip}"), ip, &voter_flags))
         .collect();
-    voters.iter().for_each(wait_for_quorum);
 
+    let role_flags = match role {
+        AgentRole::Voter => &voter_flags[..],
+        AgentRole::NonVoter => {
+            voters.iter().for_each(wait_for_quorum);
+            &flags[..]
+        }
+    };
     let bind = format!("--bind={addr}");
     let agent = AgentProcess::launch(
         dir,
-        &[&flags[..], &[&bind, "--node-name=measured"]].concat(),
+        &[role_flags, agent_flags, &[&bind, "--node-name=measured"]].concat(),
     );
     wait_for_quorum(&agent);
     (agent, voters)

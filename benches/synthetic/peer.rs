@@ -6,6 +6,7 @@ use std::{
     io,
     net::SocketAddr,
     rc::Rc,
+    time::Duration,
 };
 
 use chronik_core::{
@@ -17,20 +18,27 @@ use socket2::{SockFilter, SockRef};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpListener, TcpSocket, TcpStream, UdpSocket},
+    sync::Notify,
     task::spawn_local,
+    time::timeout,
 };
 
 use super::messages::{
     CHECKSUM_LEN, GENERATION_LEN, KEY, PACKET_ID_LEN, PEER_LEN, SwimMessage, WirePeer, decrypt,
     item_type, message_type, read_variant, reply, request, status,
 };
-use crate::wire::{
-    envelope::{EnvelopeBuilder, framed},
-    frames,
+use crate::{
+    support::wait::now,
+    wire::{
+        envelope::{EnvelopeBuilder, framed},
+        frames,
+    },
 };
 
 /// The BPF program `ret #0`, which drops every packet before the kernel can answer it.
 const DROP_ALL: [SockFilter; 1] = [SockFilter::new(0x06, 0, 0, 0)];
+/// A ping that has no ack by then is taken to be lost.
+const ACK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What all peers know.
 pub(crate) struct FleetView {
@@ -51,6 +59,7 @@ pub(crate) struct SyntheticPeer {
     view: Rc<FleetView>,
     incarnation: Cell<u16>,
     envelopes: RefCell<EnvelopeBuilder>,
+    acked: Notify,
     udp: UdpSocket,
     tcp: TcpListener,
 }
@@ -68,6 +77,7 @@ impl SyntheticPeer {
             view,
             incarnation: Cell::new(0),
             envelopes: EnvelopeBuilder::new(rng, Some(KEY)).into(),
+            acked: Notify::new(),
             udp: UdpSocket::bind(identity.addr()).await.expect(requirement),
             tcp: TcpListener::bind(identity.addr()).await.expect(requirement),
         });
@@ -98,6 +108,15 @@ impl SyntheticPeer {
     pub(crate) async fn ping(&self) {
         self.send(&self.datagram(message_type::PING, &[1], &[], &[coordinate()]))
             .await;
+    }
+
+    /// Pings the agent, and returns the time until its ack, or [`ACK_TIMEOUT`].
+    pub(crate) async fn round_trip(&self) -> Duration {
+        let ack = self.acked.notified();
+        let sent = now();
+        self.ping().await;
+        timeout(ACK_TIMEOUT, ack).await.ok();
+        sent.elapsed()
     }
 
     pub(crate) async fn gossip(&self, updates: &[Vec<u8>], items: &[Vec<u8>]) {
@@ -140,7 +159,11 @@ impl SyntheticPeer {
         loop {
             let length = self.udp.recv(&mut buffer).await.unwrap();
             let payload = decrypt(&buffer[..length], None);
-            if let Some(answer) = self.answer_swim(&SwimMessage::new(&payload, CHECKSUM_LEN)) {
+            let message = SwimMessage::new(&payload, CHECKSUM_LEN);
+            if message.message_type == message_type::ACK {
+                self.acked.notify_waiters();
+            }
+            if let Some(answer) = self.answer_swim(&message) {
                 self.send(&answer).await;
             }
         }
