@@ -1,7 +1,7 @@
 """Measures gossip agents side by side on one Linux machine; one line of JSON for each set of figures, on standard output.
 
 Needs Python 3.11, root, iproute2 (`ip`), nftables (`nft`), etcd, and the agents to measure. The wan_* scenarios also
-need `vde_switch` and `wirefilter`.
+need `vde_switch` and `wirefilter`, and `interfaces` needs Consul, dnsmasq and the Python of tests/.venv.
 
 Every agent is a real process in a network namespace of its own. The namespaces have no names: they vanish with this
 process, even after SIGKILL. A veth joins each to a bridge in one more namespace, which leads nowhere. Neighbour tables
@@ -18,18 +18,24 @@ import signal
 import sys
 
 from agents import ChronikAdapter, EquippedAdapter
-from fleet import FleetBench
+from fleet import DiscoveryAdapter, FleetBench
+from interfaces import InterfaceBench
 from scenarios import Bench, log
+from seats import SeatBench
 from serf import SerfAdapter
 from storm import ROWS, StormBench
 from wan import WanBench
 
 ADAPTERS = {adapter.name: adapter for adapter in (ChronikAdapter, EquippedAdapter, SerfAdapter)}
+ADAPTERS["discovery"] = DiscoveryAdapter
+GROUPS = {"wan": WanBench, "fleet": FleetBench, "storm": StormBench, "seats": SeatBench, "interfaces": InterfaceBench}
 ALL = ["start", "join", "crash", "crash_host", "crash_server", "leave", "steady", "api", "partition", "pause", "loss",
        "busy", "wan_bootstrap", "wan_crash", "wan_crash_host", "wan_baseline", "wan_baseline_host", "wan_partition",
        "wan_soak", "server_list", "fleet_join", "fleet_growth", "fleet_idle", "fleet_loss", "fleet_replacements",
-       "storm"]
-UNSUPPORTED = {"production": [], "serf": ["fleet_idle", "crash_server", "server_list"],
+       "storm", "seats", "interfaces"]
+UNSUPPORTED = {"production": [],
+               "serf": ["fleet_idle", "crash_server", "server_list", "seats", "interfaces"],
+               "discovery": ["crash_server", "server_list", "steady", *(x for x in ALL if x.startswith("wan_"))],
                "bare": ["crash_server", "server_list", "storm", *(x for x in ALL if x.startswith("wan_"))]}
 
 
@@ -40,11 +46,13 @@ def ints(text):
 def options():
     p = argparse.ArgumentParser(prog="benches/peers", description=__doc__,
                                 formatter_class=argparse.RawDescriptionHelpFormatter)
-    p.add_argument("--agent", required=True, choices=sorted(ADAPTERS))
+    p.add_argument("--agent", required=True, choices=sorted(ADAPTERS),
+                   help="production has a key, a bootstrap and etcd; discovery lacks etcd, and bare all three")
     p.add_argument("--bin", help="the agent's program; from the PATH otherwise")
     p.add_argument("--label", help="the agent's name in the results; that of --agent otherwise")
     p.add_argument("--probe-interval", help="passed to chronik-agent")
     p.add_argument("--baseline", help="another build, which server_list and fleet_idle also measure")
+    p.add_argument("--synthetic", help="the program that is built from benches/synthetic.rs, for interfaces")
     p.add_argument("--scenarios", type=lambda s: s.split(","), help=",".join(ALL))
     p.add_argument("--sizes", type=ints, default=[60], help="members, for join")
     p.add_argument("--crash-sizes", type=ints, default=[60], help="members, for crash* and server_list")
@@ -52,6 +60,8 @@ def options():
     p.add_argument("--api-size", type=int, default=60, help="members, for api")
     p.add_argument("--busy-size", type=int, default=60, help="members, for busy")
     p.add_argument("--storm-size", type=int, default=100, help="members, for storm")
+    # Each synthetic member needs two file descriptors, and a common limit is 20,000.
+    p.add_argument("--interface-sizes", type=ints, default=[3, 1000, 9900], help="members, for interfaces")
     p.add_argument("--starts-per-s", type=float, default=5, help="the rate of growth, for storm")
     p.add_argument("--event-s", type=float, default=15, help="seconds for which storm counts the costs of an event")
     p.add_argument("--rows", nargs="+", choices=ROWS, default=ROWS, help="for storm; growth always runs")
@@ -59,6 +69,7 @@ def options():
     p.add_argument("--reps-api", type=int, default=3)
     p.add_argument("--reps-join", type=int, default=16)
     p.add_argument("--reps-pause", type=int, default=3)
+    p.add_argument("--reps-seats", type=int, default=8)
     p.add_argument("--reps-start", type=int, default=15)
     p.add_argument("--settle", type=float, default=40, help="seconds before steady")
     p.add_argument("--settle-short", type=float, default=12, help="seconds before the other scenarios")
@@ -85,7 +96,7 @@ def options():
     p.add_argument("--keep", action="store_true", help="keep the agents' logs in the folder for temporary files")
     p.add_argument("--serf-profile", default="lan", help="wan_* always uses wan between sites")
     opt = p.parse_args()
-    opt.scenarios = opt.scenarios or [x for x in ALL if x not in UNSUPPORTED[opt.agent]]
+    opt.scenarios = opt.scenarios or [x for x in ALL if x not in UNSUPPORTED[opt.agent] and x != "interfaces"]
     for x in opt.scenarios:
         if x in UNSUPPORTED[opt.agent]:
             p.error(f"--scenarios: {x} does not apply to --agent {opt.agent}")
@@ -109,7 +120,7 @@ def main():
     for x in opt.scenarios:
         log(f"{opt.agent}: {x} (load {os.getloadavg()[0]:.2f})")
         try:
-            group = {"wan": WanBench, "fleet": FleetBench, "storm": StormBench}.get(x.split("_")[0])
+            group = GROUPS.get(x.split("_")[0])
             getattr(group(bench) if group else bench, x)()
         except Exception as e:
             failed.append(x)

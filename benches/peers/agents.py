@@ -174,8 +174,6 @@ class EquippedAdapter(ChronikAdapter):
 
     def __init__(self, opt):
         super().__init__(opt)
-        if not shutil.which("etcd"):
-            sys.exit("--agent production: etcd is not in the PATH: install it")
         self.key = subprocess.run([self.bin, "keygen"], capture_output=True, check=True, timeout=5).stdout
 
     def argv(self, node, ip, seeds, data):
@@ -186,6 +184,8 @@ class EquippedAdapter(ChronikAdapter):
 
     def server_argv(self, node, ip, data):
         if node in self.SERVERS:
+            if not shutil.which("etcd"):
+                sys.exit("--agent production: etcd is not in the PATH: install it")
             return [self.bin, "exec", "--http", f"127.0.0.1:{self.api_port}", "--", "etcd", "--data-dir", f"{data}.etcd",
                     "--listen-peer-urls", f"http://{ip}:2380"]
 

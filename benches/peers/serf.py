@@ -19,8 +19,8 @@ def mp_pack(o):
         return b"\xc0"
     if isinstance(o, int):
         return bytes([o]) if 0 <= o < 128 else b"\xcf" + struct.pack(">Q", o)
-    if isinstance(o, str):
-        b = o.encode()
+    if isinstance(o, (str, bytes)):
+        b = o.encode() if isinstance(o, str) else o
         return (bytes([0xA0 | len(b)]) if len(b) < 32 else b"\xda" + struct.pack(">H", len(b))) + b
     if isinstance(o, list):
         return b"\xdc" + struct.pack(">H", len(o)) + b"".join(map(mp_pack, o))
