@@ -1,8 +1,11 @@
 //! Renders the performance page by filling the placeholders of `template.txt` from the raw results.
 
+mod interfaces;
+mod provenance;
 mod raw;
 mod samples;
 mod tables;
+mod targets;
 
 use std::path::Path;
 
@@ -14,11 +17,35 @@ pub(crate) const PATH: &str = "docs/performance.md";
 /// # Errors
 /// If a file cannot be read or a raw result is invalid. The error names the file.
 pub(crate) fn render(root: &Path) -> Result<String, String> {
+    fill(root, include_str!("template.txt"))
+}
+
+/// Replaces the placeholders in `template`.
+///
+/// # Errors
+/// As for [`render`].
+pub(crate) fn fill(root: &Path, template: &str) -> Result<String, String> {
     let folder = root.join("docs/performance");
     let rows = raw::read(&folder)?;
+    let machines = tables::machines(&rows);
+    let parts = provenance::parts(&folder, &rows)?;
+
+    // This part repeats scenarios of the others, under other conditions.
+    let (target_rows, rows): (Vec<_>, Vec<_>) =
+        rows.into_iter().partition(|row| row.part() == "targets");
+    let interface_run = rows.iter().find(|row| row.is("peers", "interfaces"));
     let serf = rows.iter().find(|row| row.agent() == "serf");
     let placeholders = [
-        ("{machines}", tables::machines(&rows)),
+        ("{machines}", machines),
+        ("{parts}", parts),
+        ("{targets}", targets::comparison(&target_rows)),
+        ("{interfaces}", interfaces::costs(&rows)?),
+        (
+            "{interface_peers}",
+            interface_run
+                .map_or("Serf and Consul", |row| row.text("peers"))
+                .to_owned(),
+        ),
         ("{join_machine}", tables::machine_of(&rows, "join")),
         ("{bootstrap_machine}", tables::machine_of(&rows, "founding")),
         ("{datacenters_machine}", tables::machine_of(&rows, "wan_")),
@@ -39,7 +66,6 @@ pub(crate) fn render(root: &Path) -> Result<String, String> {
             tables::machine_of(&rows, "synthetic"),
         ),
         ("{requests}", tables::requests(&rows)),
-        ("{slow_probes}", tables::slow_probes(&rows)),
         ("{installed_build}", tables::installed_build(&rows)),
         ("{replacements}", tables::replacements(&rows)),
         ("{bare_join}", tables::bare_join(&rows)),
@@ -50,8 +76,9 @@ pub(crate) fn render(root: &Path) -> Result<String, String> {
         ("{faults}", tables::faults(&rows)),
         ("{denial_of_service}", tables::denial_of_service(&rows)),
     ];
-    let template = include_str!("template.txt").to_owned();
-    Ok(placeholders.iter().fold(template, |page, (name, text)| {
-        page.replace(name, text.trim_end())
-    }))
+    Ok(placeholders
+        .iter()
+        .fold(template.to_owned(), |page, (name, text)| {
+            page.replace(name, text.trim_end())
+        }))
 }

@@ -39,7 +39,7 @@ fn peers_machine(rows: &[Row], scenarios: &[&str]) -> String {
     machine_names(runs.filter(|row| AGENTS.contains(&row.agent())))
 }
 
-fn machine_names<'a>(runs: impl Iterator<Item = &'a Row>) -> String {
+pub(super) fn machine_names<'a>(runs: impl Iterator<Item = &'a Row>) -> String {
     let names: BTreeSet<_> = runs.filter_map(Row::machine_name).collect();
     if names.is_empty() {
         return "-".to_owned();
@@ -59,8 +59,6 @@ pub(super) fn comparison(rows: &[Row]) -> String {
             "/from_first_s",
             1.0,
         ),
-        ("Process crash (s)", "crash", 60, "/all_s", 1.0),
-        ("Unresponsive host (s)", "crash_host", 60, "/all_s", 1.0),
         (
             "Crash of an agent's etcd (s)",
             "crash_server",
@@ -69,13 +67,6 @@ pub(super) fn comparison(rows: &[Row]) -> String {
             1.0,
         ),
         ("Graceful leave, 10 members (s)", "leave", 10, "/all_s", 1.0),
-        (
-            "Idle traffic sent (bytes/s)",
-            "steady",
-            60,
-            "/out_Bps/median",
-            1.0,
-        ),
         (
             "Idle CPU (s/min)",
             "steady",
@@ -198,10 +189,7 @@ pub(super) fn storms(rows: &[Row]) -> String {
         "/busiest_bytes",
         1024.0,
     )];
-    let at_rest = [
-        ("traffic (bytes/s)", "/idle_Bps", 1.0),
-        ("CPU (millicores)", "/idle_millicores", 1.0),
-    ];
+    let at_rest = [("CPU (millicores)", "/idle_millicores", 1.0)];
     let partition = [("time until all agree (s)", "/agreed_s", 1.0)];
     let starved = [
         ("time to settle (s)", "/settled_s", 1.0),
@@ -210,7 +198,11 @@ pub(super) fn storms(rows: &[Row]) -> String {
     let cases = [
         ("Growth", "storm_growth", growth.to_vec()),
         ("At rest", "storm_growth", at_rest.to_vec()),
-        ("Each rolling restart", "storm_restart", per_member.to_vec()),
+        (
+            "Each rolling restart",
+            "storm_restart",
+            vec![("CPU (ms)", "/cpu_ms", 1.0)],
+        ),
         ("A tag change on all", "storm_tags", per_member.to_vec()),
         (
             "An event of 500 bytes",
@@ -295,22 +287,6 @@ pub(super) fn requests(rows: &[Row]) -> String {
         ))
     });
     table(&["Members, up to", "CPU", "Memory"], lines)
-}
-
-/// Compares `--probe-interval 1s` with Serf.
-pub(super) fn slow_probes(rows: &[Row]) -> String {
-    let metrics = [
-        (
-            "Idle traffic sent (bytes/s)",
-            "steady",
-            60,
-            "/out_Bps/median",
-            1.0,
-        ),
-        ("Process crash (s)", "crash", 60, "/all_s", 1.0),
-        ("Unresponsive host (s)", "crash_host", 60, "/all_s", 1.0),
-    ];
-    compare(rows, "slow-probes", &metrics)
 }
 
 /// Compares the build of `cargo install` with Serf.
@@ -591,15 +567,19 @@ fn select<'a>(rows: &'a [Row], suite: &'a str, scenario: &'a str) -> impl Iterat
     rows.iter().filter(move |row| row.is(suite, scenario))
 }
 
-fn peers<'a>(rows: &'a [Row], scenario: &'a str, agent: &'a str) -> impl Iterator<Item = &'a Row> {
+pub(super) fn peers<'a>(
+    rows: &'a [Row],
+    scenario: &'a str,
+    agent: &'a str,
+) -> impl Iterator<Item = &'a Row> {
     select(rows, "peers", scenario).filter(move |row| row.agent() == agent)
 }
 
-fn summarise<'a>(runs: impl Iterator<Item = &'a Row>, pointer: &str) -> Summary {
+pub(super) fn summarise<'a>(runs: impl Iterator<Item = &'a Row>, pointer: &str) -> Summary {
     Summary::of(runs.flat_map(|row| row.samples(pointer)))
 }
 
-fn table(columns: &[&str], lines: impl IntoIterator<Item = String>) -> String {
+pub(super) fn table(columns: &[&str], lines: impl IntoIterator<Item = String>) -> String {
     format!(
         "| {} |\n{}|\n{}",
         columns.join(" | "),
@@ -608,11 +588,11 @@ fn table(columns: &[&str], lines: impl IntoIterator<Item = String>) -> String {
     )
 }
 
-fn line(label: &str, cells: impl IntoIterator<Item = String>) -> String {
+pub(super) fn line(label: &str, cells: impl IntoIterator<Item = String>) -> String {
     format!("| {label} | {} |\n", Vec::from_iter(cells).join(" | "))
 }
 
-fn cell(row: &Row, pointer: &str) -> String {
+pub(super) fn cell(row: &Row, pointer: &str) -> String {
     Summary::of(row.samples(pointer).into_iter()).to_string()
 }
 
