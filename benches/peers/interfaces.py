@@ -167,8 +167,8 @@ class Cases:
         return errors
 
     def peer_versions(self) -> str:
-        outputs = (Command([program, "version"]).run()[1] for program in ["serf", "consul"])
-        return " and ".join(output.splitlines()[0] for output in outputs)
+        serf, consul = (Command([program, "version"]).run()[1].splitlines()[0] for program in ["serf", "consul"])
+        return f"Serf {serf} and {consul}"
 
     def record(self, case: str, values: dict[str, float], unit: str = "ms") -> None:
         """Records our value, and the lowest of the others."""

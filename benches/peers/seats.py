@@ -25,7 +25,7 @@ POLL_S = 0.005
 
 
 class DefaultAdapter(ChronikAdapter):
-    """Ours with the flags of the README. The hosts share a name and a disk, so they need two more."""
+    """Ours with the flags of the README. The hosts share a host name and a disk, so they need two more."""
 
     def argv(self, node: str, _ip: str, seeds: list[str], data: str) -> list[str]:
         own = [f"--node-name={node}", f"--state-dir={data}"]

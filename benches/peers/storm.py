@@ -24,7 +24,7 @@ BOOTSTRAP_S = 5
 GROWTH_TAIL_S = 10
 IDLE_S = 10
 IDLE_ATTEMPTS = 4
-# chronik-agent idles at about 950 bytes/s, and Serf at 400.
+# Serf idles at about 400 bytes/s, and chronik-agent at 950 if it probes every 0.3 s.
 MAX_IDLE_BYTES_PER_S = 1200
 RESTARTS = 8
 EVENT_BYTES = 500
