@@ -60,8 +60,8 @@ def options():
     p.add_argument("--api-size", type=int, default=60, help="members, for api")
     p.add_argument("--busy-size", type=int, default=60, help="members, for busy")
     p.add_argument("--storm-size", type=int, default=100, help="members, for storm")
-    # Each synthetic member needs two file descriptors, and a common limit is 20,000.
-    p.add_argument("--interface-sizes", type=ints, default=[3, 1000, 9900], help="members, for interfaces")
+    # Each synthetic member needs two file descriptors, connections need more, and a common limit is 20,000.
+    p.add_argument("--interface-sizes", type=ints, default=[3, 1000, 9000], help="members, for interfaces")
     p.add_argument("--starts-per-s", type=float, default=5, help="the rate of growth, for storm")
     p.add_argument("--event-s", type=float, default=15, help="seconds for which storm counts the costs of an event")
     p.add_argument("--rows", nargs="+", choices=ROWS, default=ROWS, help="for storm; growth always runs")

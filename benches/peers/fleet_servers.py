@@ -17,9 +17,12 @@ from http import HTTPStatus
 from typing import Any
 
 from cluster import _pdeath
+from cpu_costs import idle_millicores
 from serf import SerfClient, mp_pack, mp_read
 
 TIMEOUT_S = 120
+MAX_SETTLE_S = 15
+SETTLED_MILLICORES = 30
 TAG = "release"
 WEB_PORT = 8080
 # As in benches/synthetic/fleet.rs.
@@ -119,6 +122,15 @@ class Chronik:
         self.dns = (ip, int(port))
         self.http = HttpClient(self.addr)
         wait_until(lambda: len(json.loads(self.http.get("/v1/servers?endpoint=web"))["servers"]) == size, "the agent")
+
+        # The agent gossips about the new members for a while.
+        deadline = time.monotonic() + MAX_SETTLE_S
+        while idle_millicores(self.pid) > SETTLED_MILLICORES and time.monotonic() < deadline:
+            pass
+
+    def wait_for_quorum(self) -> None:
+        """An agent that a costly request has stalled has none for a while, and some routes then fail."""
+        wait_until(lambda: json.loads(self.http.get("/v1/quorum"))["has_quorum"], "the agent's quorum")
 
     def set_tag(self, value: str) -> None:
         self.http.send("POST", "/v1/config/set", {"tags": {TAG: value}})

@@ -11,7 +11,7 @@ import struct
 import subprocess
 import threading
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 
 from cpu_costs import COMMAND_ROUNDS, Action, Command, cpu_ms, idle_millicores, medians, request_cpu_ms, wall_ms
@@ -159,12 +159,22 @@ class Cases:
 
         errors = []
         for group in groups:
-            try:
-                group()
-            except (RuntimeError, OSError) as error:
-                errors.append(f"{group.__name__} among {self.size}: {error}")
-                log(errors[-1])
+            # A costly case can stall the agent, which may then fail the next one.
+            if self.attempt(group) and (error := self.attempt(group)):
+                errors.append(error)
         return errors
+
+    def attempt(self, group: Callable[[], None]) -> str | None:
+        """Runs a group. If it fails, drops its results and returns the error."""
+        count = len(self.results)
+        try:
+            group()
+        except (RuntimeError, OSError) as error:
+            del self.results[count:]
+            message = f"{group.__name__} among {self.size}: {error}"
+            log(message)
+            return message
+        return None
 
     def peer_versions(self) -> str:
         serf, consul = (Command([program, "version"]).run()[1].splitlines()[0] for program in ["serf", "consul"])
@@ -201,6 +211,10 @@ class Cases:
         return requests
 
     def compare_requests(self, case: str, requests: Requests) -> None:
+        self.agent.wait_for_quorum()
+        for request in requests.values():
+            request()
+
         samplers = {server.name: partial(request_cpu_ms, server.pid, request) for server, request in requests.items()}
         if len(requests) == 1 and self.size <= MAX_COMPARED_SIZE:
             empty_request = partial(self.agent.http.get, EMPTY_ROUTE)
@@ -228,6 +242,7 @@ class Cases:
         for _ in range(CHANGES):
             if self.consul:
                 self.consul.set_tag(next(TAG_VALUES))
+            self.agent.wait_for_quorum()
             change_tag(self.agent)
             for case, by_server in requests.items():
                 for server, request in by_server.items():
@@ -291,6 +306,7 @@ class Cases:
 
     def commands(self) -> None:
         for ours, theirs in (CLIENT_COMMANDS | LOCAL_COMMANDS).items():
+            self.agent.wait_for_quorum()
             words = ours.replace("NAME", self.other_voter).split()
             samplers = {OURS: Command([self.binary, *words], self.environment(), (0, DEGRADED)).cpu_ms}
             if self.serf:

@@ -4,6 +4,7 @@ import contextlib
 import importlib
 import json
 import os
+import socket
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -18,8 +19,10 @@ DNS_PORT = 8753
 # A DNS message has room for little more, and the doubles of these two APIs need quadratic time.
 LIMITED_PROVIDERS = {"dns", "srv", "linode", "hcloud"}
 LIMITED_SIZE = 1000
+# The agent refuses a longer list.
+MAX_STATIC_SIZE = 256
 # The pages that the agent asks for, or that the API returns.
-PAGE_SIZES = {"aws": 1000, "azure": 1000, "digitalocean": 200, "gce": 500, "hcloud": 50, "k8s": 500, "linode": 500}
+PAGE_SIZES = {"aws": 1000, "azure": 1000, "digitalocean": 200, "gce": 500, "hcloud": 50, "linode": 500}
 
 INSTANCE = """<item><instanceId>i-{number:017x}</instanceId><instanceState><name>running</name></instanceState>
 <launchTime>2026-01-01T00:00:00.000Z</launchTime><placement><availabilityZone>eu-central-1a</availabilityZone></placement>
@@ -33,7 +36,8 @@ def sources(stack: contextlib.ExitStack, size: int) -> Iterator[Source]:
     seeds = folder / "seeds"
     seeds.write_text("\n".join(ips))
 
-    yield "static", ",".join(ips), {}
+    if size <= MAX_STATIC_SIZE:
+        yield "static", ",".join(ips), {}
     yield "file", f"provider=file path={seeds}", {}
     yield "exec", f"provider=exec command='cat {seeds}'", {}
     if size <= LIMITED_SIZE:
@@ -45,6 +49,8 @@ def sources(stack: contextlib.ExitStack, size: int) -> Iterator[Source]:
         if size > LIMITED_SIZE and double.provider in LIMITED_PROVIDERS:
             continue
         cloud = stack.enter_context(double())
+        # With the default backlog, concurrent requests wait for a retransmission.
+        cloud.socket.listen(socket.SOMAXCONN)
         cloud.machines = [doubles("double").Machine(number, ip) for number, ip in enumerate(ips)]
         cloud.page_size = PAGE_SIZES.get(double.provider, size)
         yield double.provider, cloud.spec(), cloud.env
@@ -58,7 +64,9 @@ def doubles(module: str) -> Any:
 def name_server(stack: contextlib.ExitStack, folder: Path, ips: list[str]) -> Iterator[Source]:
     lines = [f"port={DNS_PORT}", "listen-address=127.0.0.1", "bind-interfaces", "no-resolv", "no-hosts", "local=/test/"]
     for number, ip in enumerate(ips):
-        lines.append(f"host-record=h{number}.test,all.test,{ip}")
+        lines.append(f"host-record=all.test,{ip}")
+        # With a host record, dnsmasq would add the address to the SRV answer. The agent rejects those of 700 targets.
+        lines.append(f"address=/h{number}.test/{ip}")
         lines.append(f"srv-host=_chronik._udp.test,h{number}.test,7946")
     config = folder / "dnsmasq.conf"
     config.write_text("\n".join(lines) + "\n")
@@ -99,7 +107,7 @@ def kubernetes(stack: contextlib.ExitStack, folder: Path, ips: list[str]) -> Sou
     def answer(request: Any) -> Any:
         if request.query.get("watch"):
             return doubles("double").Reply(b"")
-        items, token = page(pods, request.query.get("continue"), PAGE_SIZES["k8s"])
+        items, token = page(pods, request.query.get("continue"), int(request.query.get("limit", len(pods))))
         metadata = {"resourceVersion": "1", "continue": token}
         return doubles("double").Reply({"apiVersion": "v1", "kind": "PodList", "metadata": metadata, "items": items})
 
