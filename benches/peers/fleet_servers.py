@@ -122,8 +122,10 @@ class Chronik:
         self.dns = (ip, int(port))
         self.http = HttpClient(self.addr)
         wait_until(lambda: len(json.loads(self.http.get("/v1/servers?endpoint=web"))["servers"]) == size, "the agent")
+        self.settle()
 
-        # The agent gossips about the new members for a while.
+    def settle(self) -> None:
+        """Waits until the agent has finished gossiping about the members that have joined or failed."""
         deadline = time.monotonic() + MAX_SETTLE_S
         while idle_millicores(self.pid) > SETTLED_MILLICORES and time.monotonic() < deadline:
             pass
@@ -138,7 +140,9 @@ class Chronik:
     def lose_zone(self) -> int:
         """Silences a third of the members, and returns the number that the agent then lists as failed."""
         self._write("lose-zone")
-        return self._read()["failed"]
+        failed = self._read()["failed"]
+        self.settle()
+        return failed
 
     @contextlib.contextmanager
     def pinged(self, waits: list[float]) -> Iterator[None]:

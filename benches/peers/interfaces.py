@@ -14,12 +14,12 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator
 from functools import partial
 
-from cpu_costs import COMMAND_ROUNDS, Action, Command, cpu_ms, idle_millicores, medians, request_cpu_ms, wall_ms
+from cpu_costs import COMMAND_ROUNDS, Action, Command, cpu_ms, medians, request_cpu_ms, wall_ms
 from fleet_servers import CONSUL_DNS, TIMEOUT_S, WEB_PORT, ZONES, Chronik, Consul, Host, Serf
 from network import private_network
 from provider_mocks import sources
 from scenarios import Bench, log
-from watchers import CHANGES, STREAMS, TAG_VALUES, WATCHERS, change_tag, net_cpu_ms, stream_cost, watch_cpu_ms
+from watchers import CHANGES, STREAMS, TAG_VALUES, WATCHERS, change_tag, stream_cost, watch_cpu_ms
 
 Server = Chronik | Serf | Consul
 # A request to the agent, and its equivalents.
@@ -291,8 +291,7 @@ class Cases:
             change_tag(self.agent)
             self.agent.http.get("/v1/status")
 
-        idle = idle_millicores(self.agent.pid)
-        samples = [net_cpu_ms(self.agent.pid, idle, change_and_ask) for _ in range(CHANGES)]
+        samples = [cpu_ms(self.agent.pid, change_and_ask) for _ in range(CHANGES)]
         self.record(f"A change and then `/v1/status`{condition}", {OURS: statistics.median(samples)})
 
     def lost_zone(self) -> None:

@@ -39,6 +39,7 @@ const VOTERS: usize = 3;
 const PEER_PORT: u16 = 7956;
 /// The agent verifies at most 128 signatures per frame.
 const RECORDS_PER_FRAME: usize = 100;
+const MAX_ATTEMPTS: u32 = 5;
 /// A relayed record arrives from both neighbours and from one random member.
 const COPIES_PER_CHANGE: usize = 3;
 const UPDATES_PER_DATAGRAM: usize = 33;
@@ -130,7 +131,15 @@ impl Fleet {
             let sender = &self.peers[batch[0]];
             let state = checked(frames::state(&sender.identity.0, &members, &[], &records));
             let entries = frames::variant(request::SYNC_ENTRIES, &[state, frames::bytes(&[])]);
-            sender.request(&entries).await.unwrap();
+            // An agent that is short of CPU can time out, and closes the connection.
+            let mut attempts = 1;
+            while let Err(error) = sender.request(&entries).await {
+                assert!(
+                    attempts < MAX_ATTEMPTS,
+                    "the agent takes no records: {error}"
+                );
+                attempts += 1;
+            }
 
             // An agent that has run for long keeps a replay window and a coordinate for every member.
             for &number in batch {
