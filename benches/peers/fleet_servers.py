@@ -97,7 +97,9 @@ class HttpClient:
     def _read(self, request: str, response: http.client.HTTPResponse, expected: int) -> bytes:
         self.headers = response.headers
         content = response.read()
-        if response.status != expected:
+        # After a costly request has stalled the agent, its health check fails. That answer takes the same work.
+        is_unhealthy = response.status == HTTPStatus.SERVICE_UNAVAILABLE and request.startswith("GET /v1/health?for=")
+        if response.status != expected and not is_unhealthy:
             message = f"{request} has status {response.status}: {content[:300]!r}"
             raise RuntimeError(message)
         return content
