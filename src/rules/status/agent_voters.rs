@@ -127,7 +127,7 @@ fn with_enlistment(facts: &Facts<'_>, cluster: &Cluster, new_host: String) -> Ve
 fn candidates<'a>(facts: &Facts<'a>, cluster: &'a Cluster) -> Vec<&'a Member> {
     let mut hosts = Vec::from_iter(succession::waiting_hosts(cluster, facts.membership));
     hosts.retain(|host| succession::seeks_vote(host));
-    hosts.retain(|host| !facts.contact.unreachable.contains(&host.id));
+    hosts.retain(|host| !facts.contact.is_unreachable(host.id));
     hosts
 }
 

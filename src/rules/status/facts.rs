@@ -62,7 +62,7 @@ pub struct Contact<'a> {
     pub view: &'a View,
     /// The seeds, as long as this agent has reached no other agent.
     pub silent_seeds: Vec<SocketAddr>,
-    /// The members whose messages arrive, but that nothing reaches at their advertised address.
+    /// The members whose messages arrive, but that nothing reaches at their advertised address, sorted by id.
     pub unreachable: &'a [NodeId],
     /// True if no provider lists this agent's address, and no peer on another host has reached it there.
     pub is_unreached: bool,
@@ -80,6 +80,10 @@ impl<'a> Contact<'a> {
             is_unreached: false,
             renewal_refusal: None,
         }
+    }
+
+    pub(super) fn is_unreachable(&self, id: NodeId) -> bool {
+        self.unreachable.binary_search(&id).is_ok()
     }
 }
 

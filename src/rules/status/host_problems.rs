@@ -3,6 +3,8 @@
 //! A fault of a host degrades the cluster only if the loss of that host would. Otherwise the health would improve when
 //! the host dies.
 
+use std::collections::BTreeSet;
+
 use chronik_core::{
     key_rollout,
     membership::{
@@ -77,11 +79,12 @@ pub(super) fn notes(situation: &Situation<'_>, listed: &[Problem]) -> Vec<Proble
 
 /// Returns one problem for all failed agents, apart from the voters and the hosts that `listed` names.
 pub(super) fn failed_members(situation: &Situation<'_>, listed: &[Problem]) -> Option<Problem> {
+    let is_explained = explained_by(situation, listed);
     let mut failed: Vec<&HostState> = situation
         .hosts
         .iter()
         .filter(|host| host.health == HostHealth::Failed && !host.has_vote())
-        .filter(|host| !is_listed(situation, host, listed))
+        .filter(|host| !is_explained(host))
         .collect();
     // The status is computed for every snapshot, and usually nothing has failed.
     if failed.is_empty() {
@@ -110,7 +113,7 @@ pub(super) fn failed_members(situation: &Situation<'_>, listed: &[Problem]) -> O
     // The agent of a host that has a live namesake has probably been started already.
     let stopped = failed
         .iter()
-        .filter(|host| !has_live_namesake(situation, host));
+        .filter(|host| !situation.has_live_namesake(host));
     let stopped = Vec::from_iter(stopped.map(|host| host.name.clone()));
     let start = (!stopped.is_empty()).then_some(Advice::On(Task::StartAgent, stopped));
 
@@ -127,16 +130,11 @@ pub(super) fn failed_members(situation: &Situation<'_>, listed: &[Problem]) -> O
 /// Returns the name of `host`, with its address if a live host has the same name.
 fn label(situation: &Situation<'_>, host: &HostState) -> String {
     match situation.member(host) {
-        Some(member) if has_live_namesake(situation, host) => {
+        Some(member) if situation.has_live_namesake(host) => {
             format!("{} at {}", host.name, member.addr)
         }
         _ => host.name.clone(),
     }
-}
-
-fn has_live_namesake(situation: &Situation<'_>, host: &HostState) -> bool {
-    let mut others = situation.hosts.iter().filter(|other| other.id != host.id);
-    others.any(|other| other.name == host.name && other.has_agent())
 }
 
 fn cut_off(situation: &Situation<'_>) -> Problem {
@@ -240,10 +238,11 @@ fn unlisted_members(situation: &Situation<'_>, standing: Standing) -> Option<Pro
 
 /// Names the agents that are suspected, or that keep being suspected.
 fn unresponsive_members(situation: &Situation<'_>, listed: &[Problem]) -> Option<Problem> {
+    let is_explained = explained_by(situation, listed);
     let names = names_of(situation, |host| {
         let is_suspect = host.agent == Some(MemberStatus::Suspect);
         let is_unresponsive = is_suspect || host.remarks.contains(&Remark::Flapping);
-        is_unresponsive && host.is_faulty() && !is_listed(situation, host, listed)
+        is_unresponsive && host.is_faulty() && !is_explained(host)
     });
     if names.is_empty() {
         return None;
@@ -306,10 +305,9 @@ fn closed_port(
 /// Names the hosts without a vote whose servers have data, but do not respond. Only their own agents know whether they
 /// may start.
 fn stopped_non_voters(situation: &Situation<'_>, listed: &[Problem]) -> Option<Problem> {
+    let is_explained = explained_by(situation, listed);
     let names = names_of(situation, |host| {
-        host.server == ServerSummary::Down
-            && !host.has_vote()
-            && !is_listed(situation, host, listed)
+        host.server == ServerSummary::Down && !host.has_vote() && !is_explained(host)
     });
     if names.is_empty() {
         return None;
@@ -335,12 +333,16 @@ fn names_of(situation: &Situation<'_>, is_wanted: impl Fn(&HostState) -> bool) -
     sorted(hosts.map(|host| host.name.clone()).collect())
 }
 
-/// Returns true if a `listed` problem explains why `host` does not respond. A problem has only a name, so it may be
-/// about a live host of the same name.
-fn is_listed(situation: &Situation<'_>, host: &HostState, listed: &[Problem]) -> bool {
-    let is_named = listed.iter().any(|problem| {
-        let is_about_service = problem.code.concerns_only_clients();
-        problem.node.as_ref() == Some(&host.name) && !is_about_service
-    });
-    is_named && (host.has_vote() || !has_live_namesake(situation, host))
+/// Returns a test of whether a `listed` problem explains why a host does not respond. A problem has only a name, so it
+/// may be about a live host of the same name.
+fn explained_by(situation: &Situation<'_>, listed: &[Problem]) -> impl Fn(&HostState) -> bool {
+    let names: BTreeSet<&String> = listed
+        .iter()
+        .filter(|problem| !problem.code.concerns_only_clients())
+        .filter_map(|problem| problem.node.as_ref())
+        .collect();
+
+    move |host| {
+        names.contains(&host.name) && (host.has_vote() || !situation.has_live_namesake(host))
+    }
 }

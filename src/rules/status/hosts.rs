@@ -26,7 +26,7 @@ use super::{
     voters::{ServerSummary, VoterState},
 };
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostState {
     /// `None` for a voter that is known only by an endpoint.
     pub id: Option<NodeId>,
@@ -147,24 +147,32 @@ fn waiting_hosts(facts: &Facts<'_>) -> BTreeSet<NodeId> {
     succession::waiting_hosts(cluster, facts.membership)
         .filter(wants_vote)
         .map(|member| member.id)
-        .filter(|id| !facts.contact.unreachable.contains(id))
+        .filter(|id| !facts.contact.is_unreachable(*id))
         .collect()
 }
 
 /// Marks the hosts that nothing else shows to be faulty, although one of the `problems` is about them.
 pub(super) fn mark_problems(hosts: &mut [HostState], voters: &[VoterState], problems: &[Problem]) {
+    let mut codes = BTreeMap::new();
     for problem in problems.iter().filter(|problem| problem.degrades) {
-        let Some(name) = &problem.node else {
+        if let Some(name) = &problem.node {
+            codes.entry(name).or_insert(&problem.code);
+        }
+    }
+
+    for host in hosts
+        .iter_mut()
+        .filter(|host| host.health < HostHealth::Left)
+    {
+        let Some(&code) = codes.get(&host.name) else {
             continue;
         };
-        // A problem has only a name, which a reinstalled host shares with the voter that it was.
-        let voter = voters.iter().find(|voter| voter.name == *name);
 
-        for host in hosts.iter_mut().filter(|host| host.name == *name) {
-            let is_namesake = voter.is_some_and(|voter| voter.id != host.id);
-            if host.health < HostHealth::Left && !is_namesake {
-                host.remark(HostHealth::Warning, Remark::Problem(problem.code.clone()));
-            }
+        // A problem has only a name, which a reinstalled host shares with the voter that it was.
+        let voter = voters.iter().find(|voter| voter.name == host.name);
+        let is_namesake = voter.is_some_and(|voter| voter.id != host.id);
+        if !is_namesake {
+            host.remark(HostHealth::Warning, Remark::Problem(code.clone()));
         }
     }
 }
@@ -261,7 +269,7 @@ impl HostState {
     }
 
     fn add_live_remarks(&mut self, facts: &Facts<'_>, member: &Member) {
-        if facts.contact.unreachable.contains(&member.id) {
+        if facts.contact.is_unreachable(member.id) {
             self.remark(HostHealth::Warning, Remark::Unreachable);
         } else if member.degraded {
             self.remark(HostHealth::Warning, Remark::Flapping);

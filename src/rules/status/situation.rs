@@ -1,8 +1,11 @@
 //! Works out the cluster's phase, on which the problems and their advice depend.
 
+use std::{cell::OnceCell, collections::BTreeMap};
+
 use chronik_core::{
     bootstrap::Attestation,
     membership::{Member, MemberStatus},
+    node::NodeId,
     problem_code::Code,
     quorum::QuorumStatus,
     shared_state::{
@@ -37,6 +40,8 @@ pub(super) struct Situation<'a> {
     pub(super) available: usize,
     /// The hosts whose servers still have a leader in the cluster that a recovery has replaced.
     pub(super) rivals: Vec<String>,
+    /// The live members by name. Only a status with faulty hosts needs them.
+    live_ids: OnceCell<BTreeMap<&'a str, Vec<NodeId>>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -83,11 +88,29 @@ impl<'a> Situation<'a> {
             voters,
             available,
             rivals,
+            live_ids: OnceCell::new(),
         }
     }
 
     pub(super) fn member(&self, host: &HostState) -> Option<&'a Member> {
         self.facts.membership.members.get(&host.id?)
+    }
+
+    /// Returns true if another host with the same name has a live agent.
+    pub(super) fn has_live_namesake(&self, host: &HostState) -> bool {
+        let live_ids = self.live_ids.get_or_init(|| {
+            let mut by_name = BTreeMap::<_, Vec<_>>::new();
+            for member in self.facts.membership.active() {
+                by_name
+                    .entry(member.name.as_str())
+                    .or_default()
+                    .push(member.id);
+            }
+            by_name
+        });
+
+        let mut ids = live_ids.get(host.name.as_str()).into_iter().flatten();
+        ids.any(|id| Some(*id) != host.id)
     }
 
     /// Returns true if this agent has lost contact with the others, and knows only what its own probes show.

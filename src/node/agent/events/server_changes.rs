@@ -1,6 +1,6 @@
 //! Produces the event `servers-changed`.
 
-use std::{sync::Arc, time::Instant};
+use std::{collections::BTreeSet, sync::Arc, time::Instant};
 
 use chronik_core::view::{
     UsableServer,
@@ -107,9 +107,9 @@ fn is_routine_change(before: &ServerList, after: &ServerList, snapshot: &Snapsho
     }
 
     let missing = &snapshot.quorum.missing;
+    let still_listed = BTreeSet::from_iter(after.servers.iter().map(|server| server.id));
     let is_explained = |old: &Arc<UsableServer>| {
-        let is_still_listed = after.servers.iter().any(|server| server.id == old.id);
-        is_still_listed || missing.iter().any(|voter| voter.id == Some(old.id))
+        still_listed.contains(&old.id) || missing.iter().any(|voter| voter.id == Some(old.id))
     };
     before.servers.iter().all(is_explained)
 }
