@@ -1,8 +1,10 @@
 //! Serves the live members and the usable servers over DNS, for `--dns`. It never sends a query of its own.
 //!
-//! Answers come from an index, which the first query after a change builds.
+//! Answers come from an index. After a change, each part of it is built by the first query that needs it.
 
+mod branches;
 mod group;
+mod names;
 mod record;
 mod request;
 mod response;
@@ -109,7 +111,7 @@ async fn serve_udp(socket: &UdpSocket, source: &ZoneSource) -> ! {
                 tracing::trace!(%from, %error, "DNS response not sent");
             }
         }
-        // A flood of queries must not delay failure detection.
+        // A flood of queries must not delay the other tasks.
         tokio::task::yield_now().await;
     }
 }

@@ -1,4 +1,4 @@
-//! Supplies the current zone. It is built by the first query after a change, so an agent without clients pays nothing.
+//! Supplies the current zone. It is replaced by the first query after a change, so an agent without clients pays nothing.
 
 use std::{net::IpAddr, sync::Arc};
 
@@ -50,12 +50,12 @@ impl ZoneSource {
         }
 
         let contents = Contents {
-            view: &view,
-            servers: servers.list.as_deref().ok(),
+            view: view.clone(),
+            servers: servers.list.clone().ok(),
             // Serial numbers wrap.
             serial: snapshot.membership.index as u32,
         };
-        let zone = Arc::new(Zone::new(&self.origin, self.own_ip, &contents));
+        let zone = Arc::new(Zone::new(&self.origin, self.own_ip, contents));
 
         self.latest.send_replace(Some(BuiltZone {
             view,

@@ -7,7 +7,7 @@ use std::{
 };
 
 use chronik_core::{
-    node::Role,
+    node::{Role, Tags},
     view::{Completeness, UsableEndpoints, UsableMember, UsableServer, View},
 };
 use hickory_proto::{
@@ -155,7 +155,7 @@ fn absence_is_reported_only_from_a_complete_view() {
     cut_off.completeness = Completeness::CutOff;
     let zones = [
         zone_with_members(1, ipv4),
-        zone_of(&cut_off),
+        zone_of(cut_off),
         zone_while_joining(),
     ];
 
@@ -197,7 +197,7 @@ fn draining_member_keeps_only_its_own_name() {
     // web-1 at 10.0.0.1 drains, and web-2 at 10.0.0.2 does not.
     let mut view = view(2, ipv4);
     view.members[0].is_draining = true;
-    let zone = zone_of(&view);
+    let zone = zone_of(view);
 
     for (name, expected) in [
         ("members.", "10.0.0.2"),
@@ -214,7 +214,7 @@ fn draining_member_keeps_only_its_own_name() {
 fn service_has_exactly_the_hosts_at_which_its_endpoint_works() {
     let mut view = view_with_endpoints(&["web=10.0.0.1:80", "metrics=10.0.0.2:9100"]);
     Arc::make_mut(&mut view.members[0].server).has_failing_check = true;
-    let zone = zone_of(&view);
+    let zone = zone_of(view);
 
     for name in ["WEB.service.", "_web._tcp.service."] {
         assert_eq!(look_up(&zone, name, A), ["10.0.0.1"]);
@@ -235,7 +235,7 @@ fn service_has_the_members_address_unless_the_endpoint_has_a_usable_one() {
         ("[::1]", A, "10.0.0.1", "10-0-0-1.ip."),
         ("localhost", A, "10.0.0.1", "10-0-0-1.ip."),
     ] {
-        let zone = zone_of(&view_with_endpoints(&[&format!("web={host}:80")]));
+        let zone = zone_of(view_with_endpoints(&[&format!("web={host}:80")]));
 
         assert_eq!(look_up(&zone, "web.service.", kind), [address], "{host}");
         assert!(
@@ -252,7 +252,7 @@ fn named_endpoint_has_the_address_that_its_agent_announces_or_none() {
         let member = Arc::make_mut(&mut view.members[0].server);
         member.endpoint_ips = [("web".parse().unwrap(), announced)].into();
 
-        let zone = zone_of(&view);
+        let zone = zone_of(view);
 
         assert_eq!(look_up(&zone, "web.service.", A), expected);
         assert_eq!(look_up(&zone, "web.service.", SRV), ["0 1 80 app."]);
@@ -263,20 +263,20 @@ fn named_endpoint_has_the_address_that_its_agent_announces_or_none() {
 fn own_endpoints_of_a_server_follow_the_list_of_servers() {
     let voter = "client=voter:2379 peer=voter:2380 metrics=voter:9100";
     let spare = "client=spare:2379 peer=spare:2380 metrics=spare:9100";
-    let view = view_with_endpoints(&[voter, spare, "redis=cache:6379"]);
+    let view = Arc::new(view_with_endpoints(&[voter, spare, "redis=cache:6379"]));
     let list = ServerList {
         servers: vec![view.members[0].server.clone()],
         leader: None,
         stale: false,
     };
 
-    let [known, unknown] = [Some(&list), None].map(|servers| {
+    let [known, unknown] = [Some(Arc::new(list)), None].map(|servers| {
         let contents = Contents {
-            view: &view,
+            view: view.clone(),
             servers,
             serial: 1,
         };
-        Zone::new(ORIGIN, ipv4(1), &contents)
+        Zone::new(ORIGIN, ipv4(1), contents)
     });
 
     assert_eq!(look_up(&known, "client.service.", A), ["10.0.0.1"]);
@@ -374,6 +374,49 @@ fn zone_is_rebuilt_only_for_a_snapshot_with_another_view() {
     assert!(!Arc::ptr_eq(&first, &zone_after(10, &two_members)));
 }
 
+#[test]
+fn query_builds_the_same_few_names_in_any_fleet() {
+    // Each part also has the parents of its names, up to the origin.
+    for (name, groups) in [
+        ("web-2.node.", 3),
+        ("web-0.node.", 0),
+        ("prod.env.tag.", 4),
+        ("members.", 2),
+        ("web.service.", 9),
+        ("", 2),
+    ] {
+        for members in [3, 300] {
+            let zone = zone_with_members(members, ipv4);
+
+            ask(&zone, &query(name, A, NO_EDNS), LOOPBACK_UDP);
+
+            assert_eq!(zone.built_groups(), groups, "{name} among {members}");
+        }
+    }
+}
+
+#[test]
+fn dotted_names_and_keys_that_share_a_label_keep_their_own_hosts() {
+    let mut view = view(2, ipv4);
+    let names_and_keys = [("A.Example", "app.tier"), ("b.example", "tier")];
+    for (member, (name, key)) in view.members.iter_mut().zip(names_and_keys) {
+        let server = Arc::make_mut(&mut member.server);
+        server.name = name.parse().unwrap();
+        server.tags = Tags::from([(key.parse().unwrap(), "v1.2".to_owned())]).into();
+    }
+    let zone = zone_of(view);
+
+    for (name, expected) in [
+        ("a.example.node.", vec!["10.0.0.1"]),
+        ("example.node.", vec![]),
+        ("v1.2.app.tier.tag.", vec!["10.0.0.1"]),
+        ("v1.2.tier.tag.", vec!["10.0.0.2"]),
+        ("tier.tag.", vec!["10.0.0.2"]),
+    ] {
+        assert_eq!(look_up(&zone, name, A), expected, "{name}");
+    }
+}
+
 fn view(count: u16, ip: fn(u16) -> IpAddr) -> View {
     let member = |number| UsableMember {
         role: Role::Server,
@@ -401,26 +444,26 @@ fn look_up(zone: &Zone, name: &str, kind: RecordType) -> Vec<String> {
     answers(&response).into_iter().collect()
 }
 
-fn zone_of(view: &View) -> Zone {
+fn zone_of(view: View) -> Zone {
     let list = view.members().map(|members| ServerList {
         servers: members.iter().map(|member| member.server.clone()).collect(),
         leader: None,
         stale: false,
     });
     let contents = Contents {
-        view,
-        servers: list.as_ref(),
+        view: view.into(),
+        servers: list.map(Arc::new),
         serial: 1,
     };
-    Zone::new(ORIGIN, ipv4(1), &contents)
+    Zone::new(ORIGIN, ipv4(1), contents)
 }
 
 fn zone_with_members(count: u16, ip: fn(u16) -> IpAddr) -> Zone {
-    zone_of(&view(count, ip))
+    zone_of(view(count, ip))
 }
 
 fn zone_while_joining() -> Zone {
-    zone_of(&View::default())
+    zone_of(View::default())
 }
 
 fn host(number: u16, ip: IpAddr) -> UsableServer {

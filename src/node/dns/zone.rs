@@ -1,84 +1,79 @@
 //! Indexes the usable members and servers by name, and answers queries from that. `docs/reference/services.md` lists the names.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     net::IpAddr,
-    sync::Arc,
+    sync::{Arc, OnceLock},
 };
 
-use chronik_core::view::{UsableMember, UsableServer, View};
+use chronik_core::view::{UsableMember, View};
 use hickory_proto::{op::ResponseCode, rr::RecordType};
 
 use super::{
-    group::Group,
+    branches::{Branches, Parent},
+    names::Names,
     record::{NamedRecord, Record, encode_name, labels_below, normalize_name},
     request::{CLASS_ANY, CLASS_IN, Question, Request},
     response::{Response, Transport},
-    service::{self, Service},
-    target,
+    service, target,
 };
 use crate::services::server_list::ServerList;
 
 /// What the agent knows at one moment.
-pub(super) struct Contents<'a> {
-    pub(super) view: &'a View,
+pub(super) struct Contents {
+    pub(super) view: Arc<View>,
     /// `None` if the servers are not known.
-    pub(super) servers: Option<&'a ServerList>,
+    pub(super) servers: Option<Arc<ServerList>>,
     pub(super) serial: u32,
 }
 
-/// The zone `CLUSTER.internal`. Its names are in lower case, with a dot after each label.
+/// The zone `CLUSTER.internal`. Its names are in lower case, with a dot after each label. Each part is indexed by the
+/// first query for it.
 #[derive(Debug)]
 pub(super) struct Zone {
     origin: String,
-    /// The groups by the labels before the origin.
-    groups: BTreeMap<String, Group>,
-    /// The names of the services that depend on the list of servers, while that is not known.
-    unknown_services: BTreeSet<String>,
+    own_ip: IpAddr,
+    view: Arc<View>,
+    servers: Option<Arc<ServerList>>,
     soa: NamedRecord,
     /// This agent, which is the only name server that it lists.
     name_server: Record,
-    knows_members: bool,
-    knows_servers: bool,
-    knows_leader: bool,
-    is_complete: bool,
+    /// The origin itself, `leader.` and `ns.`.
+    server_names: OnceLock<Names>,
+    member_names: OnceLock<Names>,
+    services: OnceLock<Services>,
+    nodes: OnceLock<Branches>,
+    tags: OnceLock<Branches>,
+}
+
+#[derive(Debug, Default)]
+struct Services {
+    names: Names,
+    /// The names that depend on the list of servers, while that is not known.
+    unknown: BTreeSet<String>,
 }
 
 impl Zone {
-    pub(super) fn new(origin: &str, own_ip: IpAddr, contents: &Contents<'_>) -> Self {
+    pub(super) fn new(origin: &str, own_ip: IpAddr, contents: Contents) -> Self {
         let encode = |name: &str| encode_name(name).expect("a cluster name fits into a label");
         let own_name = encode(&format!("ns.{origin}"));
 
-        let mut zone = Self {
+        Self {
             origin: origin.to_owned(),
-            groups: BTreeMap::new(),
-            unknown_services: BTreeSet::new(),
+            own_ip,
+            view: contents.view,
+            servers: contents.servers,
             soa: NamedRecord {
                 name: encode(origin),
                 record: Record::start_of_authority(&own_name, contents.serial),
             },
             name_server: Record::name_server(&own_name).with_target(own_name, own_ip),
-            knows_members: contents.view.members().is_some(),
-            knows_servers: contents.servers.is_some(),
-            knows_leader: contents.servers.is_some_and(|list| list.leader.is_some()),
-            is_complete: contents.view.is_complete(),
-        };
-
-        zone.group("ns.").add_address(own_ip);
-        let members = contents.view.members().unwrap_or_default();
-        for member in members {
-            zone.add_member(member);
+            server_names: OnceLock::new(),
+            member_names: OnceLock::new(),
+            services: OnceLock::new(),
+            nodes: OnceLock::new(),
+            tags: OnceLock::new(),
         }
-        for (endpoint, service) in service::by_name(members, contents.servers) {
-            zone.add_service(endpoint.as_str(), &service);
-        }
-        for server in contents.servers.iter().flat_map(|list| &list.servers) {
-            zone.add_host(server, &[""]);
-            if server.leader {
-                zone.add_host(server, &["leader."]);
-            }
-        }
-        zone
     }
 
     /// Returns the encoded response, or `None` if the message is not a query.
@@ -91,65 +86,6 @@ impl Zone {
             Err(code) => code,
         };
         Some(response.finish(code))
-    }
-
-    fn add_member(&mut self, member: &UsableMember) {
-        // This name stands for the host, whatever the state of its services.
-        let own_name = format!("{}.node.", member.name);
-        self.group(&own_name).add_address(member.ip);
-
-        let mut names = vec![own_name, "members.".to_owned()];
-        for (key, value) in member.tags.iter() {
-            names.push(format!("{key}.tag."));
-            names.push(format!("{value}.{key}.tag."));
-        }
-
-        if member.is_draining {
-            // Its names still exist, as they do while its checks fail.
-            for name in &names {
-                self.group(name);
-            }
-        } else {
-            self.add_host(&member.server, &names);
-        }
-    }
-
-    fn add_service(&mut self, endpoint: &str, service: &Service) {
-        for name in [
-            format!("{endpoint}.service"),
-            format!("_{endpoint}._tcp.service"),
-        ] {
-            let name = normalize_name(&name);
-            self.group(&name).add_service(service);
-            if service.is_partial {
-                self.unknown_services.insert(name);
-            }
-        }
-    }
-
-    fn add_host(&mut self, host: &Arc<UsableServer>, names: &[impl AsRef<str>]) {
-        for name in names {
-            let group = self.group(name.as_ref());
-            group.add_endpoints(host);
-            // A client that asks for addresses does not say which service it wants, so any failing check excludes the host.
-            if !host.has_failing_check {
-                group.add_address(host.ip);
-            }
-        }
-    }
-
-    /// Returns a group, which is created if necessary. So are its parents: a name exists if there is anything below it (RFC 8020).
-    fn group(&mut self, name: &str) -> &mut Group {
-        let name = name.to_ascii_lowercase();
-
-        let mut child = name.as_str();
-        while let Some((_, parent)) = child.split_once('.')
-            && !self.groups.contains_key(parent)
-        {
-            self.groups.insert(parent.to_owned(), Group::default());
-            child = parent;
-        }
-        self.groups.entry(name).or_default()
     }
 
     /// Adds the records that answer `question` to `response`, and returns the response code.
@@ -171,7 +107,7 @@ impl Zone {
 
         // Unlike a negative answer, SERVFAIL does not claim that the name has no records.
         let records = self.records(name);
-        let may_be_unknown = !self.is_complete && records.is_none_or(<[Record]>::is_empty);
+        let may_be_unknown = !self.view.is_complete() && records.is_none_or(<[Record]>::is_empty);
         if may_be_unknown || !self.has_list_for(name) {
             return ResponseCode::ServFail;
         }
@@ -191,25 +127,94 @@ impl Zone {
 
     /// Returns true if the agent has the list from which the records of `name` come.
     fn has_list_for(&self, name: &str) -> bool {
-        match name.rsplit_terminator('.').next() {
-            Some("members" | "node" | "tag" | "ip") => self.knows_members,
-            Some("service") => self.knows_members && !self.unknown_services.contains(name),
-            Some("leader") => self.knows_leader,
-            Some(_) | None => self.knows_servers,
+        let knows_members = self.view.members().is_some();
+        let servers = self.servers.as_ref();
+
+        match top_label(name) {
+            "members" | "node" | "tag" | "ip" => knows_members,
+            "service" => knows_members && !self.services().unknown.contains(name),
+            "leader" => servers.is_some_and(|list| list.leader.is_some()),
+            _ => servers.is_some(),
         }
     }
 
     /// Returns the records of `name`, or `None` if it does not exist.
-    fn records(&self, name: &str) -> Option<&[Record]> {
-        // The closest group owns the name. The origin's is the last to be tried.
-        let mut parent = name;
-        loop {
-            if let Some(group) = self.groups.get(parent) {
-                let prefix = name.strip_suffix(parent)?;
-                return group.records(prefix, &self.origin);
-            }
-            parent = parent.split_once('.')?.1;
+    fn records<'a>(&'a self, name: &str) -> Option<&'a [Record]> {
+        let origin = &self.origin;
+        let in_branches = |branches: &'a OnceLock<Branches>, parent| {
+            let branches = branches.get_or_init(|| Branches::new(parent, self.members()));
+            branches.records(name, self.members(), origin)
+        };
+
+        match top_label(name) {
+            "node" => in_branches(&self.nodes, Parent::Node),
+            "tag" => in_branches(&self.tags, Parent::Tag),
+            "members" => self.member_names().records(name, origin),
+            "service" => self.services().names.records(name, origin),
+            _ => self.server_names().records(name, origin),
         }
+    }
+
+    fn members(&self) -> &[UsableMember] {
+        self.view.members().unwrap_or_default()
+    }
+
+    fn member_names(&self) -> &Names {
+        self.member_names.get_or_init(|| {
+            let mut names = Names::default();
+            for member in self.members() {
+                names.add_member("members.", member);
+            }
+            names
+        })
+    }
+
+    fn server_names(&self) -> &Names {
+        self.server_names.get_or_init(|| {
+            let mut names = Names::default();
+            names.group("ns.").add_address(self.own_ip);
+
+            for server in self.servers.iter().flat_map(|list| &list.servers) {
+                names.add_host("", server);
+                if server.leader {
+                    names.add_host("leader.", server);
+                }
+            }
+            names
+        })
+    }
+
+    fn services(&self) -> &Services {
+        self.services.get_or_init(|| {
+            let mut services = Services::default();
+            for (endpoint, service) in service::by_name(self.members(), self.servers.as_deref()) {
+                for name in [
+                    format!("{endpoint}.service"),
+                    format!("_{endpoint}._tcp.service"),
+                ] {
+                    let name = normalize_name(&name);
+                    services.names.group(&name).add_service(&service);
+                    if service.is_partial {
+                        services.unknown.insert(name);
+                    }
+                }
+            }
+            services
+        })
+    }
+
+    /// Returns the number of groups that the queries so far have built.
+    #[cfg(test)]
+    pub(super) fn built_groups(&self) -> usize {
+        let services = self.services.get().map(|services| &services.names);
+        let whole = [self.server_names.get(), self.member_names.get(), services];
+        let branches = [self.nodes.get(), self.tags.get()].into_iter().flatten();
+
+        let built = whole
+            .into_iter()
+            .flatten()
+            .chain(branches.flat_map(Branches::built));
+        built.map(Names::count).sum()
     }
 
     /// Answers with those of a name's `records` that have the type `kind`.
@@ -229,4 +234,9 @@ impl Zone {
             response.add_answers(answers);
         }
     }
+}
+
+/// Returns the label before the origin, which is empty for the origin itself.
+fn top_label(name: &str) -> &str {
+    name.rsplit_terminator('.').next().unwrap_or_default()
 }
