@@ -48,7 +48,7 @@ impl WatchdogHeartbeat {
 #[derive(Debug, Default)]
 struct SharedHeartbeat {
     count: AtomicU64,
-    /// The thread of the latest iteration. The runtime moves the event loop between its workers.
+    /// The thread of the latest iteration.
     thread: AtomicU32,
 }
 

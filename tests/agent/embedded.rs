@@ -16,7 +16,11 @@ use chronik_node::{
 };
 use tokio::{sync::oneshot, task::JoinSet, time::timeout};
 
-use crate::support::{cluster::addrs, process::TestDir};
+use crate::support::{
+    cluster::addrs,
+    process::{AgentProcess, TestDir},
+    wait::poll_until,
+};
 
 #[path = "../../examples/embedded/main.rs"]
 #[expect(dead_code, reason = "the test does not call `main`")]
@@ -70,6 +74,54 @@ async fn embedded_server_awaits_decision_as_rust_value() {
         .collect();
     assert_eq!(founders, ["only"]);
     assert_eq!(group.me.ordinal, Some(1));
+}
+
+/// The test's only thread would also serve the API, and is blocked while another agent joins.
+#[tokio::test]
+async fn gossip_continues_while_the_callers_runtime_is_blocked() {
+    let dir = TestDir::new();
+    let config = Config::new(on_free_ports(&dir), &Host::here()).unwrap();
+    let agent = Agent::bind(config).await.unwrap();
+    let handle = agent.handle();
+    let mut tasks = JoinSet::new();
+    tasks.spawn(agent.run(std::future::pending()));
+    // The event loop replies once it runs.
+    handle.keys(None).await.unwrap();
+
+    let addr = handle.snapshot().about.advertised.to_string();
+    let flags = [
+        "--bind",
+        "127.0.0.1:0",
+        "--node-name",
+        "other",
+        "--join",
+        &addr,
+    ];
+    let _other = AgentProcess::launch(TestDir::new(), &flags);
+
+    poll_until(TIMEOUT, || {
+        match handle.snapshot().membership.active().count() {
+            2 => Ok(()),
+            count => Err(format!("{count} members are live")),
+        }
+    });
+}
+
+#[tokio::test]
+async fn dropping_a_running_agent_releases_its_gossip_port() {
+    let dir = TestDir::new();
+    let config = Config::new(on_free_ports(&dir), &Host::here()).unwrap();
+    let agent = Agent::bind(config).await.unwrap();
+    let handle = agent.handle();
+    let mut tasks = JoinSet::new();
+    tasks.spawn(agent.run(std::future::pending()));
+    handle.keys(None).await.unwrap();
+
+    tasks.shutdown().await;
+
+    let bound = handle.snapshot().about.bound;
+    std::net::UdpSocket::bind(bound).unwrap();
+    std::net::TcpListener::bind(bound).unwrap();
 }
 
 #[tokio::test]

@@ -12,7 +12,7 @@ use chronik_core::{
 use futures_util::{FutureExt as _, future::join};
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 use tokio::{
-    sync::{mpsc, watch},
+    sync::{mpsc, oneshot, watch},
     task::JoinSet,
 };
 
@@ -27,6 +27,7 @@ use super::{
         handler::{self, Handler},
         user_events::UserEventTask,
     },
+    gossip_thread::GossipThread,
     pending_key::{self, KeyUse},
     publishing::publish_snapshots::{Publisher, SnapshotSources},
     quarantine::Clearance,
@@ -86,6 +87,8 @@ pub struct Agent {
     pub(super) has_started_server: bool,
     /// True if the agent announces its gossip key, but does not use it yet.
     pub(super) has_pending_key: bool,
+    /// Runs the event loop and `streams`.
+    gossip_thread: GossipThread,
 }
 
 /// The sockets on which the agent serves its clients.
@@ -128,12 +131,14 @@ impl Agent {
         let config = configuration.now().config.clone();
         let state = StateDir::open(&config.state_dir)?;
         let listeners = bind_listeners(&config).await?;
+        let gossip_thread = GossipThread::start()?;
+        let binding = Box::pin(bind_gossip(&config, &state, hints));
         let GossipBinding {
             sockets,
             advertised,
             is_outer,
             clearance,
-        } = bind_gossip(&config, &state, hints).await?;
+        } = gossip_thread.adopt(binding).await?;
         let Sockets {
             datagrams,
             tcp,
@@ -296,9 +301,12 @@ impl Agent {
             .send_replace(previous_epoch.is_some());
         cloud_tags::restore(&config.state_dir, &pollers, &handle);
 
+        // The event loop's timer belongs to the runtime in which it is created.
+        let entered = gossip_thread.runtime().enter();
         let event_loop = Box::new(EventLoop::new(
             machine, state, inputs, sources, publisher, outputs, new_key,
         ));
+        drop(entered);
 
         Ok(Self {
             configuration,
@@ -316,6 +324,7 @@ impl Agent {
             is_outer,
             has_started_server,
             has_pending_key: pending_key.is_some(),
+            gossip_thread,
         })
     }
 
@@ -330,6 +339,8 @@ impl Agent {
 
     /// Runs until `stop` completes or a client asks the agent to leave, then leaves the cluster gracefully. A reset of
     /// the node's state and a move end the run in the same way, and the result then tells the caller to bind again.
+    ///
+    /// Gossip runs on a thread of its own, and all other tasks on the caller's runtime.
     ///
     /// # Errors
     /// Fails if a task exits unexpectedly or panics.
@@ -370,10 +381,25 @@ impl Agent {
             tasks.spawn(hooks.map(|never| match never {}));
         }
 
+        // The caller's future stays on the caller's runtime.
+        let (stop_tx, stop_rx) = oneshot::channel();
         tasks.spawn(async move {
+            stop.await;
+            stop_tx.send(()).ok();
+            std::future::pending().await
+        });
+
+        let gossip = async move {
+            let stop = async {
+                // An error means that the agent is being dropped, which is no reason to leave the cluster.
+                if stop_rx.await.is_err() {
+                    std::future::pending::<()>().await;
+                }
+            };
             let exit = Box::pin(event_loop.run(stop)).await;
             FinishedTask::EventLoop(event_loop, exit)
-        });
+        };
+        tasks.spawn_on(gossip, self.gossip_thread.runtime());
 
         let configuration = self.configuration.clone();
         let handle = self.handle.clone();
@@ -386,10 +412,9 @@ impl Agent {
             FinishedTask::Api
         });
 
-        tasks.spawn(async move {
-            transport::accept(self.streams, self.requests, quotas).await;
-            FinishedTask::Other("stream")
-        });
+        let streams = transport::accept(self.streams, self.requests, quotas);
+        let streams = streams.map(|()| FinishedTask::Other("stream"));
+        tasks.spawn_on(streams, self.gossip_thread.runtime());
 
         #[cfg(feature = "dns")]
         if let Some(dns) = self.listeners.dns {
