@@ -27,7 +27,10 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::{
     api::status::ClusterStatus,
-    operator::{state::OperatorState, status::report},
+    operator::{
+        state::OperatorState,
+        status::{assessed::AssessedStatus, current},
+    },
     snapshot::Snapshot,
     storage::location::request::{CloneRequest, CloneTask},
 };
@@ -295,13 +298,13 @@ impl Handle {
     }
 
     /// Returns the response to `GET /v1/status`.
-    pub(crate) fn status(&self, snapshot: &Snapshot) -> ClusterStatus {
-        report::current(&self.operator, snapshot)
+    pub(crate) fn status(&self) -> ClusterStatus {
+        self.assessed_status().report.response.clone()
     }
 
-    /// Returns the status as the rules describe it, with the state of each host.
-    pub(crate) fn assess(&self, snapshot: &Snapshot) -> chronik_rules::status::Status {
-        report::assess(&self.operator, snapshot)
+    /// Returns the current status, with its snapshot and the state of each host.
+    pub(crate) fn assessed_status(&self) -> Arc<AssessedStatus> {
+        current::status(&self.operator, || self.snapshot(), chronik_os::clock::now())
     }
 
     /// Returns whose list of voters counts.

@@ -578,6 +578,16 @@ impl Event {
         self.kind == EventName::ServersChanged || self.peers.is_some()
     }
 
+    /// Returns a copy that does not list the servers, if this event does.
+    pub(crate) fn without_server_list(&self) -> Option<Self> {
+        self.servers.as_ref()?;
+        Some(Self {
+            subjects: Vec::new(),
+            servers: None,
+            ..self.clone()
+        })
+    }
+
     /// Returns what has happened to the subjects, if this is an event about members.
     pub(crate) fn member_change(&self) -> Option<MemberChange> {
         let changes = [

@@ -14,7 +14,7 @@ pub(super) const MAX_HEADERS: usize = 64;
 /// The timeout for receiving the request headers, so that a slow client cannot hold a connection indefinitely.
 pub(super) const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of connections at which each new one evicts the oldest, so that a client with many idle connections
-/// cannot lock others out. Ordinary long polling stays below this number.
+/// cannot lock others out.
 pub(super) const EVICTION_THRESHOLD: usize = 32;
 /// The grace period in which an evicted connection that has sent no request yet may still send one.
 pub(super) const EVICTION_GRACE: Duration = Duration::from_secs(1);
@@ -28,6 +28,10 @@ pub(super) const MAX_QUOTA_EXEMPT_BYTES: u64 = 64 * 1024;
 /// The maximum total size in bytes of large responses that clients have not read yet: enough for four lists of 16,384
 /// members.
 pub(super) const MAX_UNREAD_BYTES: usize = 32 << 20;
+/// The maximum number of cached responses: one for each route, and for each filter in use among several hundred clients.
+pub(super) const MAX_CACHED_RESPONSES: usize = 256;
+/// The maximum total size in bytes of the cached responses and their queries. Any response that can be sent fits.
+pub(super) const MAX_CACHED_BYTES: usize = MAX_UNREAD_BYTES;
 /// The maximum number of addresses in one join request.
 pub(super) const MAX_JOIN_ADDRS: usize = 64;
 /// The maximum duration of a long poll, as in Consul's blocking queries.

@@ -24,6 +24,7 @@ use self::{
 use super::{
     endpoints::{clone, local_server},
     listener::{ApiConnectionInfo, ApiPeer, ListenerExposure},
+    request::query::is_long_poll,
     response::{problem::Problem, unread_memory_budget},
     routes,
     state::Api,
@@ -66,11 +67,11 @@ impl ApiMiddleware {
         info: ApiConnectionInfo,
     ) -> Response {
         // A long poll is counted without its latency, which is mostly deliberate waiting.
-        let is_long_poll = request
-            .uri()
-            .query()
-            .is_some_and(|query| query.contains("index="));
-        let began = if is_long_poll { None } else { Some(now()) };
+        let began = if is_long_poll(request.uri()) {
+            None
+        } else {
+            Some(now())
+        };
 
         // The `--metrics` listener checks neither host nor token. It serves only a few read-only paths.
         let response = if info.exposure == ListenerExposure::MetricsOnly {
@@ -134,10 +135,7 @@ impl ApiMiddleware {
         match request.uri().path() {
             "/metrics" | "/livez" | "/readyz" => Ok(self.route(request).await),
             "/v1/servers" | "/v1/servers/prometheus" => {
-                let query = request.uri().query().unwrap_or_default();
-                let is_long_poll =
-                    form_urlencoded::parse(query.as_bytes()).any(|(key, _)| key == "index");
-                if !is_long_poll {
+                if !is_long_poll(request.uri()) {
                     return Ok(self.route(request).await);
                 }
 

@@ -3,12 +3,10 @@
 pub(crate) mod cache;
 pub(crate) mod json;
 pub(crate) mod problem;
+pub(crate) mod shared_body;
 pub(crate) mod unread_memory_budget;
 
-use std::{
-    hash::{DefaultHasher, Hash, Hasher},
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use axum::{
     body::Body,
@@ -18,8 +16,8 @@ use axum::{
     },
     response::{IntoResponse, Response},
 };
-use bytes::Bytes;
 
+use self::shared_body::SharedBody;
 use crate::{api::INDEX_HEADER, snapshot::Snapshot};
 
 /// Returns the time between `at` and the moment the agent captured the state in `snapshot`.
@@ -35,30 +33,29 @@ pub(crate) struct IndexedResponse {
     /// The ETag, which differs between any two states of the resource.
     etag: String,
     /// The JSON response body.
-    body: Bytes,
+    body: SharedBody,
 }
 
 impl IndexedResponse {
     /// Creates a response whose ETag is made of the epoch, which identifies this run, and `index`. The ETag
     /// therefore stays the same when only details such as ages change in the body.
-    pub(crate) fn new(snapshot: &Snapshot, index: u64, body: Bytes) -> Self {
+    pub(crate) fn new(snapshot: &Snapshot, index: u64, body: impl Into<SharedBody>) -> Self {
         // Each run counts its indexes from a base that derives from its epoch. The epoch itself keeps the ETags of two
         // runs apart even if their indexes overlap, as they can after the clock was set back.
         let tag = format!("{}-{index}", snapshot.about.epoch);
         Self {
             index,
             etag: tag,
-            body,
+            body: body.into(),
         }
     }
 
     /// Creates a response whose ETag is a hash of the body, for a resource that changes without increasing its index.
-    pub(crate) fn with_content_etag(index: u64, body: Bytes) -> Self {
-        let mut hasher = DefaultHasher::new();
-        body.hash(&mut hasher);
+    pub(crate) fn with_content_etag(index: u64, body: impl Into<SharedBody>) -> Self {
+        let body = body.into();
         Self {
             index,
-            etag: format!("{:016x}", hasher.finish()),
+            etag: format!("{:016x}", body.content_hash()),
             body,
         }
     }
@@ -82,7 +79,8 @@ impl IndexedResponse {
         let mut response = if is_unchanged {
             StatusCode::NOT_MODIFIED.into_response()
         } else {
-            let mut response = Response::new(Body::from(self.body.clone()));
+            let mut response = Response::new(Body::from(self.body.bytes()));
+            response.extensions_mut().insert(self.body.charge.clone());
             let kind = HeaderValue::from_static("application/json");
             response.headers_mut().insert(CONTENT_TYPE, kind);
             response
@@ -106,6 +104,8 @@ fn strip_weak_prefix(tag: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+
     use super::*;
     use crate::http::fixture;
 

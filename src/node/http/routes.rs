@@ -623,6 +623,7 @@ fn routes() -> Vec<Route> {
         .response_body::<api::notices::Events>()
         .long_poll(),
         get("/v1/events", "changes as Server-Sent Events", events::get)
+            .parameter::<bool>("servers", "Include the whole list in each `servers-changed`.")
             .text_response("text/event-stream"),
         post(
             "/v1/events",

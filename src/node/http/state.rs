@@ -41,7 +41,7 @@ pub(crate) struct SharedApiState {
     pub(crate) last_report: LastReport,
     /// Lets one request at a time start or cancel a drain.
     pub(super) drain_writer: Arc<Semaphore>,
-    pub(super) response_cache: ApiResponseCache,
+    pub(crate) response_cache: ApiResponseCache,
     pub(super) requests: ApiRequestMetrics,
     /// The memory quota for large responses that clients have not read yet.
     pub(super) unread_quota: Arc<Quota>,
@@ -64,7 +64,7 @@ impl SharedApiState {
             long_poll_permits: Arc::new(Semaphore::new(capacity.long_polls)),
             last_report: LastReport::default(),
             drain_writer: Arc::new(Semaphore::new(1)),
-            response_cache: ApiResponseCache::new(),
+            response_cache: ApiResponseCache::default(),
             requests: ApiRequestMetrics::new(),
             unread_quota: Quota::new("api_bytes", MAX_UNREAD_BYTES, MAX_UNREAD_BYTES),
             shutdown: stopping,

@@ -24,18 +24,20 @@ use super::{
     clients::{own_claim::own_claim, usable_servers::UsableServers},
     repair::{change_events::ChangeEvents, survivor},
     state::OperatorState,
-    status::{finding_log::FindingLog, report::Sources, tracker::StatusTracker},
+    status::{
+        assessed::StatusReport, finding_log::FindingLog, report::Sources, tracker::StatusTracker,
+    },
     turns::window_relay::MaintenanceRelay,
 };
 use crate::{
     notice::Event,
     services::server_list::{ServerList, ServersUnknown},
-    snapshot::{AgentStartupInfo, Snapshot},
+    snapshot::Snapshot,
 };
 
 pub(crate) struct LoopHooks {
     state: Arc<OperatorState>,
-    state_changes: watch::Receiver<()>,
+    state_changes: watch::Receiver<u64>,
     updates: mpsc::Receiver<PendingUpdate>,
     queries: mpsc::Receiver<RecoveryQuery>,
     status: StatusTracker,
@@ -54,7 +56,7 @@ pub(crate) enum RecoveryInput {
 
 /// What the operator adds to a snapshot.
 pub(crate) struct Assessment {
-    pub(crate) status: Status,
+    pub(crate) report: StatusReport,
     pub(crate) notices: Vec<Event>,
     /// True if the status has changed.
     pub(crate) has_changed: bool,
@@ -251,24 +253,17 @@ impl LoopHooks {
     /// published. The notices report completed membership changes and a recovery.
     pub(crate) fn assess(&mut self, next: &Snapshot, view: &View, now: Instant) -> Assessment {
         self.state.repair.refresh_verdict(next);
-        let repair = &self.state.repair.get();
-        let sources = Sources {
-            snapshot: next,
-            view,
-            state: &self.state,
-            repair,
-        };
-        let status = self.status.assess(sources);
+        let report = self.status.assess(&self.state, next, view, now);
 
         let changes = self.change_events.update(
-            &repair.shared.history,
+            &self.state.repair.get().shared.history,
             &next.membership,
             next.about.started,
             now,
         );
 
         Assessment {
-            status,
+            report,
             notices: Vec::from_iter(changes),
             has_changed: self.status.has_changed,
         }
@@ -300,8 +295,8 @@ impl LoopHooks {
         self.findings.update(status, verdict, now);
     }
 
-    /// Announces a new status, once its snapshot has been published.
-    pub(crate) fn publish_status(&self, about: &AgentStartupInfo) {
-        self.status.publish(&self.state.status, about.index_base());
+    /// Gives readers the result of `assess`, once its snapshot has been published.
+    pub(crate) fn publish_status(&self, snapshot: &Arc<Snapshot>, report: StatusReport) {
+        self.status.publish(&self.state.status, snapshot, report);
     }
 }

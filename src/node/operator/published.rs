@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-/// Signals a change of any feature's state.
-pub(crate) type Changes = watch::Sender<()>;
+/// Counts and signals the changes of all features' states.
+pub(crate) type Changes = watch::Sender<u64>;
 
 /// Readers get an immutable copy and hold no lock. The event loop acts on a change with its next snapshot.
 #[derive(Debug)]
@@ -33,7 +33,9 @@ impl<T: Clone + Default + PartialEq> Published<T> {
             change(Arc::make_mut(value));
             before != *value
         });
-        self.changes.send_if_modified(|()| has_changed);
+        if has_changed {
+            self.changes.send_modify(|count| *count += 1);
+        }
         has_changed
     }
 

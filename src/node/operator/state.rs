@@ -50,8 +50,13 @@ impl OperatorState {
     }
 
     /// Returns a receiver that is notified when any feature publishes a change.
-    pub(crate) fn subscribe(&self) -> watch::Receiver<()> {
+    pub(crate) fn subscribe(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
+    }
+
+    /// Returns the number of changes that the features have published.
+    pub(super) fn change_count(&self) -> u64 {
+        *self.changes.borrow()
     }
 
     pub(crate) fn handle_poll(&self, seen: &PolledServerStatus, now: Instant) {

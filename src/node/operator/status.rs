@@ -1,5 +1,7 @@
 //! Combines the state of all features into the cluster's health and advice.
 
+pub(crate) mod assessed;
+pub(crate) mod current;
 pub(crate) mod endpoint;
 pub(super) mod finding_log;
 pub(super) mod host_checks;

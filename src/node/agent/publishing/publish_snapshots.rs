@@ -314,13 +314,13 @@ impl Publisher {
             sources.view.tracker.members_index(machine.membership());
 
         let Assessment {
-            status,
+            report,
             notices: operator_notices,
             has_changed: has_new_status,
         } = sources.operator.assess(&next, &view, now);
         let servers = self.list_servers(&next, machine, &mut sources.operator, &view);
 
-        let mut notices = self.differ.diff(&last, &next, &status);
+        let mut notices = self.differ.diff(&last, &next, &report.status);
         notices.extend(operator_notices);
         notices.extend(self.seat_changes.poll(&next));
         // A list of voters can be known while the agent is still joining, but may yet grow.
@@ -345,7 +345,7 @@ impl Publisher {
             log_changes(&last.membership, &next.membership);
         }
         // These log the operator's findings, and each reason to wait that has lasted for a few seconds.
-        sources.operator.log_findings(&status, now);
+        sources.operator.log_findings(&report.status, now);
         self.reasons.update(&next, now);
         directive_log::log_new(&last, &next);
 
@@ -355,7 +355,7 @@ impl Publisher {
         self.replace_snapshot(next, has_new_answers);
 
         // The new status is announced only now that its snapshot can be read.
-        sources.operator.publish_status(&self.about);
+        sources.operator.publish_status(&self.latest, report);
         new_events
     }
 

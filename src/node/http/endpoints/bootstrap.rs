@@ -26,7 +26,7 @@ use crate::{
     http::{
         request::{body::read_json, operator_name::OperatorFromHeader},
         response::{
-            cache::ApiResponseCache,
+            cache::{ApiResponseCache, CacheKey},
             json::{json, ok_response},
             problem::Problem,
         },
@@ -294,11 +294,9 @@ fn voter_ref(at: usize, voter: schema::VoterRequest) -> Result<VoterRef, Problem
 
 /// Returns the JSON body of `GET /v1/bootstrap`, cached until the agent next publishes its state.
 pub(crate) fn cached_body(cache: &ApiResponseCache, snapshot: &Arc<Snapshot>) -> Bytes {
-    cache
-        .entry(snapshot)
-        .bootstrap
-        .get_or_init(|| json(&to_api_bootstrap(&snapshot.founding, snapshot)))
-        .clone()
+    let key = CacheKey::new("/v1/bootstrap").with_snapshot(snapshot);
+    let render = || json(&to_api_bootstrap(&snapshot.founding, snapshot));
+    cache.get(key, render).bytes()
 }
 
 /// Returns a response with the current decision, for use after a change.

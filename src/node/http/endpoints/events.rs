@@ -1,36 +1,35 @@
 //! Handles `GET /v1/events`, which streams changes as Server-Sent Events.
 //!
 //! Apart from notices, events are the difference between the current state and the state last sent to the client. A
-//! slow client receives fewer, coalesced events, but never out of order.
+//! slow client receives fewer, coalesced events, but never out of order. Clients in the same state share one encoding.
 
-use std::{collections::VecDeque, sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 
 use axum::{
+    body::Body,
     extract::State,
     http::{HeaderMap, Uri},
-    response::{
-        IntoResponse, Response, Sse,
-        sse::{Event, KeepAlive},
-    },
+    response::{IntoResponse, Response},
 };
 use bytes::Bytes;
 use chronik_core::membership::{Member, Membership, Metadata, ReservedTag};
-use futures_util::stream;
+use futures_util::{StreamExt as _, stream};
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::{bootstrap, members, quorum};
+use super::{bootstrap, local_server::parse_bool, members, quorum};
 use crate::{
     api::{RemovedMember, notices},
     http::{
         request::query::Query,
-        response::{json::json, problem::Problem},
+        response::{cache::CacheKey, json::json, problem::Problem},
         state::Api,
     },
     snapshot::Snapshot,
 };
 
-/// The delay after which a disconnected client should reconnect.
-const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// Tells a disconnected client to reconnect after a second.
+const RETRY_FIELD: &str = "retry: 1000\n\n";
+const KEEP_ALIVE_COMMENT: &str = ":\n\n";
 /// The interval between keep-alive comments on an idle stream, so that both ends detect a dead connection.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
@@ -40,7 +39,9 @@ pub(crate) async fn get(
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    if Query::parse(&uri, &[])?.poll()?.is_some() {
+    let query = Query::parse(&uri, &["servers"])?;
+    let lists_servers = parse_bool("servers", query.one("servers")?)?;
+    if query.poll()?.is_some() {
         let detail = "`/v1/events` is a stream and does not support long polling: \
                       send `Last-Event-ID` instead of `index`";
         return Err(Problem::bad_request(detail.to_owned()));
@@ -57,46 +58,141 @@ pub(crate) async fn get(
     let subscriber = SseSubscriber {
         api,
         cursor,
-        pending: VecDeque::from([Event::default().retry(RETRY_AFTER)]),
+        lists_servers,
         _permit: permit,
     };
 
     let events = stream::unfold(subscriber, async |mut subscriber: SseSubscriber| {
-        let event = subscriber.next().await?;
-        Some((Ok::<_, !>(event), subscriber))
+        let events = subscriber.next().await?;
+        Some((events, subscriber))
     });
-    let events = Sse::new(events).keep_alive(KeepAlive::new().interval(KEEP_ALIVE_INTERVAL));
+    let chunks = stream::iter([Bytes::from(RETRY_FIELD)])
+        .chain(events)
+        .map(Ok::<_, !>);
 
-    // Disable nginx's response buffering, which would hold events back until several kilobytes accumulate.
-    Ok(([("x-accel-buffering", "no")], events).into_response())
+    let response_headers = [
+        ("content-type", "text/event-stream"),
+        ("cache-control", "no-cache"),
+        // nginx would hold events back until several kilobytes accumulate.
+        ("x-accel-buffering", "no"),
+    ];
+    Ok((response_headers, Body::from_stream(chunks)).into_response())
 }
 
-/// A subscriber to the event stream, with the events that it has not read yet.
+/// A subscriber to the event stream.
 struct SseSubscriber {
     api: Api,
     cursor: SseCursor,
-    pending: VecDeque<Event>,
+    /// True if each `servers-changed` must carry the whole list.
+    lists_servers: bool,
     _permit: OwnedSemaphorePermit,
 }
 
 impl SseSubscriber {
-    /// Waits for the next event. Returns `None` once the HTTP server is shutting down.
-    async fn next(&mut self) -> Option<Event> {
+    /// Waits for the next events, or a keep-alive comment. Returns `None` once the HTTP server is shutting down.
+    async fn next(&mut self) -> Option<Bytes> {
+        let mut keep_alive = pin!(tokio::time::sleep(KEEP_ALIVE_INTERVAL));
         loop {
-            if let Some(event) = self.pending.pop_front() {
-                return Some(event);
-            }
-
-            let has_news = |_: &Snapshot| {
-                self.cursor
-                    .is_behind(&self.api, &self.api.handle.snapshot())
-            };
-            tokio::select! {
+            let has_news = |now: &Snapshot| self.cursor.is_behind(&self.api, now);
+            let snapshot = tokio::select! {
                 changed = self.api.handle.wait_for(has_news) => changed.ok()?,
+                () = &mut keep_alive => return Some(KEEP_ALIVE_COMMENT.into()),
                 () = self.api.shared.shutdown.wait() => return None,
             };
-            let snapshot = self.api.handle.snapshot();
-            self.pending = self.cursor.catch_up(&self.api, &snapshot);
+
+            let events = self.catch_up(&snapshot);
+            if !events.is_empty() {
+                return Some(events);
+            }
+        }
+    }
+
+    /// Returns the events for all that has changed between the cursor and `now`, and advances the cursor.
+    fn catch_up(&mut self, now: &Arc<Snapshot>) -> Bytes {
+        let next = SseCursor::at(now, self.api.handle.verdict_index());
+        let last = std::mem::replace(&mut self.cursor, next);
+
+        let variant = format!("{}-{}", last.position(), self.lists_servers);
+        let key = CacheKey::new("/v1/events")
+            .with_variant(variant)
+            .with_snapshot(now)
+            .with_version(self.cursor.verdict);
+        let cache = &self.api.shared.response_cache;
+        cache.get(key, || self.encode_since(last, now)).bytes()
+    }
+
+    /// Encodes the events that take a client from `sent` to the cursor. Each id names what has been sent up to its event.
+    fn encode_since(&self, mut sent: SseCursor, now: &Arc<Snapshot>) -> Bytes {
+        let api = &self.api;
+        let mut events = EventWriter::default();
+
+        if sent.membership_index() != Some(now.membership.index) {
+            let before = sent.members.replace(now.membership.clone());
+            if let Some(before) = &before {
+                write_member_changes(&mut events, before, now);
+            }
+            if before.is_none() || sent.is_complete != now.view.is_complete() {
+                events.add("members", &members::cached_body(api, now).bytes());
+            }
+
+            // Only the last event carries the id, so a client that disconnects partway receives the full member list
+            // again.
+            events.set_last_id(&sent.event_id(now));
+        }
+
+        if sent.quorum != Some(now.quorum.index) {
+            sent.quorum = Some(now.quorum.index);
+            events.add("quorum", &quorum::cached_body(api, now).bytes());
+            events.set_last_id(&sent.event_id(now));
+        }
+
+        if sent.bootstrap != Some(now.founding.index) {
+            sent.bootstrap = Some(now.founding.index);
+            let body = bootstrap::cached_body(&api.shared.response_cache, now);
+            events.add("bootstrap", &body);
+            events.set_last_id(&sent.event_id(now));
+        }
+
+        for notice in now.notices.new_events(sent.notice) {
+            sent.notice = notice.number;
+            let short = notice.without_server_list();
+            let shown = match &short {
+                Some(short) if !self.lists_servers => short,
+                Some(_) | None => notice,
+            };
+            events.add("notice", &json(&notices::Event::of(shown, &now.about)));
+            events.set_last_id(&sent.event_id(now));
+        }
+
+        // The verdict is the planners' assessment of the cluster. Its event carries the whole status, and has no id.
+        if sent.verdict != self.cursor.verdict {
+            events.add("verdict", &json(&api.handle.status()));
+        }
+        events.0.into()
+    }
+}
+
+/// Events in the format `text/event-stream`. Unlike those of axum, their bytes can be sent to many clients.
+#[derive(Default)]
+struct EventWriter(Vec<u8>);
+
+impl EventWriter {
+    /// Adds an event whose data is one line of JSON, with its newline.
+    fn add(&mut self, name: &str, line: &[u8]) {
+        self.write(&[b"event: ", name.as_bytes(), b"\ndata: ", line, b"\n"]);
+    }
+
+    /// Gives the last event an id, if there is any event.
+    fn set_last_id(&mut self, id: &str) {
+        let blank_line = self.0.pop();
+        if blank_line.is_some() {
+            self.write(&[b"id: ", id.as_bytes(), b"\n\n"]);
+        }
+    }
+
+    fn write(&mut self, parts: &[&[u8]]) {
+        for part in parts {
+            self.0.extend_from_slice(part);
         }
     }
 }
@@ -115,6 +211,18 @@ struct SseCursor {
 }
 
 impl SseCursor {
+    /// Returns the cursor of a client that has been sent everything.
+    fn at(now: &Snapshot, verdict: u64) -> Self {
+        Self {
+            members: Some(now.membership.clone()),
+            is_complete: now.view.is_complete(),
+            quorum: Some(now.quorum.index),
+            bootstrap: Some(now.founding.index),
+            notice: now.notices.last(),
+            verdict,
+        }
+    }
+
     /// Restores the state last sent to a reconnecting client from its `Last-Event-ID`. If the agent has restarted
     /// since, the client receives the full state again.
     fn from_last_event_id(headers: &HeaderMap, now: &Snapshot) -> Self {
@@ -159,6 +267,15 @@ impl SseCursor {
         self.members.as_ref().map(|members| members.index)
     }
 
+    /// Returns a text that is equal for two cursors exactly if their clients need the same events.
+    fn position(&self) -> String {
+        let indexes = [self.membership_index(), self.quorum, self.bootstrap];
+        format!(
+            "{indexes:?}-{}-{}-{}",
+            self.is_complete, self.notice, self.verdict
+        )
+    }
+
     /// Encodes the cursor as `EPOCH-MEMBERSHIP-QUORUM-BOOTSTRAP`, followed by `-NOTICE` once there has been one.
     fn event_id(&self, now: &Snapshot) -> String {
         let membership = self.membership_index().unwrap_or_default();
@@ -183,76 +300,18 @@ impl SseCursor {
             || self.notice != now.notices.last()
             || self.verdict != api.handle.verdict_index()
     }
-
-    /// Returns the server-sent events for everything that has changed between the state last sent to this client and
-    /// the agent's current state `now`. Advances the cursor to `now`.
-    fn catch_up(&mut self, api: &Api, now: &Arc<Snapshot>) -> VecDeque<Event> {
-        let cache = &api.shared.response_cache;
-        let mut events = VecDeque::new();
-
-        if self.membership_index() != Some(now.membership.index) {
-            let before = self.members.replace(now.membership.clone());
-            let mut changes = match &before {
-                Some(before) => member_change_events(before, now),
-                None => Vec::new(),
-            };
-
-            let is_complete = now.view.is_complete();
-            if before.is_none() || is_complete != self.is_complete {
-                changes.push(event("members", &members::cached_body(api, now)));
-            }
-            self.is_complete = is_complete;
-
-            // Only the last event carries the id, so a client that disconnects partway receives the full member list
-            // again.
-            let last = changes.pop();
-            events.extend(changes);
-            if let Some(last) = last {
-                events.push_back(last.id(self.event_id(now)));
-            }
-        }
-
-        if self.quorum != Some(now.quorum.index) {
-            self.quorum = Some(now.quorum.index);
-            let body = quorum::cached_body(api, now);
-            events.push_back(event("quorum", &body).id(self.event_id(now)));
-        }
-
-        if self.bootstrap != Some(now.founding.index) {
-            self.bootstrap = Some(now.founding.index);
-            let body = bootstrap::cached_body(cache, now);
-            events.push_back(event("bootstrap", &body).id(self.event_id(now)));
-        }
-
-        for notice in now.notices.new_events(self.notice) {
-            self.notice = notice.number;
-            let body = json(&notices::Event::of(notice, &now.about));
-            events.push_back(event("notice", &body).id(self.event_id(now)));
-        }
-        self.notice = now.notices.last();
-
-        // The verdict is the planners' assessment of the cluster. Its event carries the whole status, and has no id.
-        let verdict = api.handle.verdict_index();
-        if self.verdict != verdict {
-            self.verdict = verdict;
-            events.push_back(event("verdict", &json(&api.handle.status(now))));
-        }
-
-        events
-    }
 }
 
-/// Returns one event for each member that was added, changed or removed since `before`.
-fn member_change_events(before: &Membership, now: &Snapshot) -> Vec<Event> {
+/// Writes one event for each member that was added, changed or removed since `before`.
+fn write_member_changes(events: &mut EventWriter, before: &Membership, now: &Snapshot) {
     let current = &now.membership.members;
-    let mut events = Vec::new();
 
     let new_or_changed = current.values().filter(|member| {
         let previous = before.members.get(&member.id);
         previous.is_none_or(|previous| !eq_ignoring_measurements(previous, member))
     });
     for member in members::to_api_members(now, new_or_changed) {
-        events.push(event("member", &json(&member)));
+        events.add("member", &json(&member));
     }
 
     for member in before.members.values() {
@@ -261,11 +320,9 @@ fn member_change_events(before: &Membership, now: &Snapshot) -> Vec<Event> {
                 id: member.id,
                 name: member.name.clone(),
             };
-            events.push(event("gone", &json(&removed)));
+            events.add("gone", &json(&removed));
         }
     }
-
-    events
 }
 
 /// Returns true if two states of a member are equal, ignoring measurements such as round-trip time, which change
@@ -286,22 +343,17 @@ fn eq_ignoring_user_events(one: &Arc<Metadata>, other: &Arc<Metadata>) -> bool {
         ReservedTag::Events.write(&mut metadata.tags, None);
         metadata
     };
-    one == other || without_events(one) == without_events(other)
-}
-
-fn event(name: &str, line: &Bytes) -> Event {
-    let text = std::str::from_utf8(line).expect("JSON is UTF-8");
-    Event::default().event(name).data(text.trim_end())
+    Arc::ptr_eq(one, other) || one == other || without_events(one) == without_events(other)
 }
 
 #[cfg(test)]
 mod tests {
-    use axum::{body::Body, http::HeaderName};
+    use axum::http::HeaderName;
     use http_body_util::BodyExt as _;
 
     use super::*;
-    use crate::{http::fixture, notice};
-    use chronik_core::membership::MemberStatus;
+    use crate::{http::fixture, notice, services::server_list::ServerList};
+    use chronik_core::{membership::MemberStatus, view::UsableServer};
 
     const NO_LAST_EVENT_ID: Option<&str> = None;
 
@@ -313,6 +365,10 @@ mod tests {
     }
 
     async fn subscribe(api: &Api, last: Option<&str>) -> Body {
+        subscribe_at("/v1/events", api, last).await
+    }
+
+    async fn subscribe_at(path: &str, api: &Api, last: Option<&str>) -> Body {
         let id = last.map(|last| {
             (
                 HeaderName::from_static("last-event-id"),
@@ -320,7 +376,7 @@ mod tests {
             )
         });
         let headers = id.into_iter().collect();
-        let mut body = get(State(api.clone()), "/v1/events".parse().unwrap(), headers)
+        let mut body = get(State(api.clone()), path.parse().unwrap(), headers)
             .await
             .unwrap()
             .into_body();
@@ -389,11 +445,13 @@ mod tests {
         );
         assert_eq!(
             state[0].data.as_bytes(),
-            members::cached_body(&api, &initial).trim_ascii_end()
+            members::cached_body(&api, &initial)
+                .bytes()
+                .trim_ascii_end()
         );
         assert_eq!(
             state[1].data.as_bytes(),
-            quorum::cached_body(&api, &initial).trim_ascii_end()
+            quorum::cached_body(&api, &initial).bytes().trim_ascii_end()
         );
         assert_eq!(
             state[2].data.as_bytes(),
@@ -506,6 +564,61 @@ mod tests {
             names_and_ids(&read_events(&mut body, 1).await),
             [["notice", "5-7-0-1-3"]]
         );
+    }
+
+    #[tokio::test]
+    async fn clients_in_the_same_state_share_the_bytes_of_a_change() {
+        let (api, snapshots, _stop) = fixture::api();
+        let mut first = subscribe(&api, Some("5-7-0-1")).await;
+        let mut second = subscribe(&api, Some("5-7-0-1")).await;
+        let mut newcomer = subscribe(&api, NO_LAST_EVENT_ID).await;
+
+        snapshots.send_replace(with_node_2_back_and_node_3_gone(&api.handle.snapshot()));
+
+        let change = next_chunk(&mut first).await;
+        assert_eq!(next_chunk(&mut second).await.as_ptr(), change.as_ptr());
+        assert!(change.starts_with(b"event: member\n"));
+        assert!(
+            next_chunk(&mut newcomer)
+                .await
+                .starts_with(b"event: members\n")
+        );
+    }
+
+    #[tokio::test]
+    async fn servers_changed_has_the_list_only_on_request() {
+        const SERVERS: usize = 1_000;
+        let (api, snapshots, _stop) = fixture::api();
+        let mut plain = subscribe(&api, Some("5-7-0-1")).await;
+        let mut listing = subscribe_at("/v1/events?servers=true", &api, Some("5-7-0-1")).await;
+
+        let mut next = fixture::snapshot(7);
+        let member = next.myself().unwrap();
+        let subjects = vec![notice::Subject::of(member); SERVERS];
+        let list = ServerList {
+            servers: vec![Arc::new(UsableServer::of(member, None)); SERVERS],
+            leader: None,
+            stale: false,
+        };
+        let times = (next.taken, next.taken);
+        Arc::make_mut(&mut next.notices).add(notice::Event {
+            servers: Some(list.into()),
+            ..notice::Event::new(&notice::SERVERS_CHANGED, times, subjects, None, &[])
+        });
+        snapshots.send_replace(next.into());
+
+        let short = &read_events(&mut plain, 1).await[0].data;
+        assert!(short.contains(r#""event":"servers-changed""#), "{short}");
+        assert!(short.len() < 400, "{short}");
+
+        let whole = &read_events(&mut listing, 1).await[0].data;
+        let whole: serde_json::Value = serde_json::from_str(whole).unwrap();
+        assert_eq!(whole["servers"].as_array().unwrap().len(), SERVERS);
+        assert_eq!(whole["members"].as_array().unwrap().len(), SERVERS);
+    }
+
+    async fn next_chunk(body: &mut Body) -> Bytes {
+        body.frame().await.unwrap().unwrap().into_data().unwrap()
     }
 
     #[tokio::test]

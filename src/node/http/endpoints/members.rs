@@ -19,13 +19,16 @@ use crate::{
     api::{self, bootstrap::ServerState},
     http::{
         request::query::Query,
-        response::{IndexedResponse, age, json::json, problem::Problem},
+        response::{
+            IndexedResponse, age, cache::CacheKey, json::json, problem::Problem,
+            shared_body::SharedBody,
+        },
         state::Api,
     },
     snapshot::Snapshot,
 };
 
-/// Handles `GET /v1/members`. A long poll first waits for a change. Only the unfiltered list is cached.
+/// Handles `GET /v1/members`. A long poll first waits for a change.
 pub(crate) async fn get(
     State(api): State<Api>,
     uri: Uri,
@@ -36,23 +39,20 @@ pub(crate) async fn get(
     let index = |snapshot: &Snapshot| snapshot.membership.index;
     let snapshot = api.snapshot(&query, index).await?;
 
-    let body = if filter.is_empty() {
-        cached_body(&api, &snapshot)
-    } else {
-        render_members(&snapshot, &filter)
-    };
+    let key = cache_key(&snapshot).with_query(&query);
+    let render = || render_members(&snapshot, &filter);
+    let body = api.shared.response_cache.get(key, render);
     Ok(IndexedResponse::new(&snapshot, index(&snapshot), body).to_response(&headers))
 }
 
 /// Returns the unfiltered JSON body of `GET /v1/members`, cached until the agent next publishes its state.
-pub(crate) fn cached_body(api: &Api, snapshot: &Arc<Snapshot>) -> Bytes {
+pub(crate) fn cached_body(api: &Api, snapshot: &Arc<Snapshot>) -> SharedBody {
     let render = || render_members(snapshot, &Filter::default());
-    api.shared
-        .response_cache
-        .entry(snapshot)
-        .members
-        .get_or_init(render)
-        .clone()
+    api.shared.response_cache.get(cache_key(snapshot), render)
+}
+
+fn cache_key(snapshot: &Arc<Snapshot>) -> CacheKey {
+    CacheKey::new("/v1/members").with_snapshot(snapshot)
 }
 
 /// Converts the given gossip members to their API form.
@@ -119,13 +119,6 @@ impl Filter {
                 .map(str::to_owned)
                 .collect(),
         })
-    }
-
-    fn is_empty(&self) -> bool {
-        self.statuses.is_empty()
-            && self.roles.is_empty()
-            && self.tags.is_empty()
-            && self.datacenters.is_empty()
     }
 
     fn matches(&self, member: &Member) -> bool {
@@ -309,25 +302,5 @@ mod tests {
         let parsed = serde_json::from_slice(&body).unwrap();
         assert_eq!(json(&parsed), body);
         parsed
-    }
-
-    #[test]
-    fn any_single_filter_bypasses_the_cached_list() {
-        for (filters, is_empty) in [
-            ("", true),
-            ("status=alive", false),
-            ("role=server", false),
-            ("tag=zone=a", false),
-            ("datacenter=west", false),
-        ] {
-            let uri = format!("/?{filters}").parse().unwrap();
-            let query = Query::parse(&uri, &["status", "role", "tag", "datacenter"]).unwrap();
-
-            assert_eq!(
-                Filter::from_query(&query).unwrap().is_empty(),
-                is_empty,
-                "{filters}"
-            );
-        }
     }
 }

@@ -43,16 +43,15 @@ use crate::{
         status::{ClusterStatus, Health},
     },
     handle::server_metrics::ServerMetrics,
-    http::state::Api,
+    http::{response::cache::CacheKey, state::Api},
     notice::EventName,
     services::check_summary::ServiceHealth,
     snapshot::Snapshot,
     storage::disk_space::VolumeSpace,
 };
 
-/// The content types of the two metrics formats.
-const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
+/// The prefix of all metrics but the standard ones of the process.
+const PREFIX: &str = "chronik_agent";
 /// The empty label set, for a metric with a single sample.
 const NO_LABELS: [(&str, &str); 0] = [];
 
@@ -62,34 +61,95 @@ pub(crate) async fn get(State(api): State<Api>, headers: HeaderMap) -> Response 
         .iter()
         .filter_map(|value| value.to_str().ok())
         .any(|value| value.contains("application/openmetrics-text"));
+    let format = if wants_open_metrics {
+        Format::OpenMetrics
+    } else {
+        Format::Prometheus
+    };
 
-    let snapshot = api.handle.snapshot();
-    let collector = AgentMetricsCollector {
-        has_heartbeat: api.shared.last_report.is_fresh_heartbeat(&snapshot),
-        status: api.handle.status(&snapshot),
-        server: api.handle.server_metrics(),
-        snapshot,
+    let assessed = api.handle.assessed_status();
+    let snapshot = &assessed.snapshot;
+    let status = &assessed.report.response;
+    let has_heartbeat = api.shared.last_report.is_fresh_heartbeat(snapshot);
+
+    // The revision covers the snapshot, and the operator's state.
+    let key = CacheKey::new("/metrics")
+        .with_variant(format.content_type())
+        .with_version(assessed.revision)
+        .with_version(has_heartbeat);
+    let of_cluster = api.shared.response_cache.get(key, || {
+        let registry = agent_registry(ClusterMetricsCollector {
+            snapshot: snapshot.clone(),
+            status: status.clone(),
+            server: api.handle.server_metrics(),
+            has_heartbeat,
+        });
+        declare_summary(&format.encode(&registry)).into()
+    });
+
+    let mut of_process = Registry::default();
+    of_process.register_collector(Box::new(ProcessMetricsCollector(ProcessStats::current())));
+
+    let of_activity = agent_registry(ActivityMetricsCollector {
+        snapshot: snapshot.clone(),
+        backup: status.backup.clone(),
+        repairs: api.handle.server_metrics().repairs,
         unread_quota: api.shared.unread_quota.usage(),
         config_loads: api.shared.configuration.now().readings,
-    };
+    });
+    let mut of_requests = Registry::with_prefix(PREFIX);
+    api.shared.requests.register(&mut of_requests);
 
-    let mut registry = Registry::default();
-    registry.register_collector(Box::new(ProcessMetricsCollector(ProcessStats::current())));
-    let agent = registry.sub_registry_with_prefix("chronik_agent");
-    agent.register_collector(Box::new(collector));
-    api.shared.requests.register(agent);
+    let page = [
+        format.encode(&of_process).as_bytes(),
+        format.encode(&of_requests).as_bytes(),
+        &of_cluster.bytes(),
+        format.encode(&of_activity).as_bytes(),
+        format.end().as_bytes(),
+    ]
+    .concat();
+    let response_headers = [(CONTENT_TYPE, format.content_type()), (VARY, "accept")];
+    (response_headers, page).into_response()
+}
 
-    let mut page = String::new();
-    let (written, content_type) = if wants_open_metrics {
-        (text::encode(&mut page, &registry), OPEN_METRICS)
-    } else {
-        (prometheus_text::encode(&mut page, &registry), PROMETHEUS)
-    };
-    written.expect("writing to a String does not fail");
+fn agent_registry(collector: impl Collector) -> Registry {
+    let mut registry = Registry::with_prefix(PREFIX);
+    registry.register_collector(Box::new(collector));
+    registry
+}
 
-    // The encoder cannot write a summary, so `declare_summary` changes the type of `rtt_seconds` in the finished page.
-    let response_headers = [(CONTENT_TYPE, content_type), (VARY, "accept")];
-    (response_headers, declare_summary(&page)).into_response()
+#[derive(Debug, Clone, Copy)]
+enum Format {
+    OpenMetrics,
+    Prometheus,
+}
+
+impl Format {
+    fn content_type(self) -> &'static str {
+        match self {
+            Self::OpenMetrics => "application/openmetrics-text; version=1.0.0; charset=utf-8",
+            Self::Prometheus => "text/plain; version=0.0.4; charset=utf-8",
+        }
+    }
+
+    /// Encodes one part of a page.
+    fn encode(self, registry: &Registry) -> String {
+        let mut part = String::new();
+        let written = match self {
+            Self::OpenMetrics => text::encode_registry(&mut part, registry),
+            Self::Prometheus => prometheus_text::encode(&mut part, registry),
+        };
+        written.expect("writing to a String does not fail");
+        part
+    }
+
+    /// Returns what follows the last part.
+    fn end(self) -> &'static str {
+        match self {
+            Self::OpenMetrics => "# EOF\n",
+            Self::Prometheus => "",
+        }
+    }
 }
 
 /// Changes the declared type of the round-trip time metric from gauge to summary.
@@ -175,26 +235,20 @@ impl Collector for ProcessMetricsCollector {
     }
 }
 
-/// The collector for the agent's own metrics, taken from its state at one moment.
+/// The collector for the metrics that follow from one assessment of the status. Some of them read every member.
 #[derive(Debug)]
-struct AgentMetricsCollector {
+struct ClusterMetricsCollector {
     snapshot: Arc<Snapshot>,
     status: ClusterStatus,
     server: ServerMetrics,
     /// True if the local server has sent a heartbeat recently, even if only one.
     has_heartbeat: bool,
-    /// The usage of the API's quota on unread responses.
-    unread_quota: QuotaUsage,
-    /// Number of times that the configuration was read.
-    config_loads: u64,
 }
 
-impl Collector for AgentMetricsCollector {
+impl Collector for ClusterMetricsCollector {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let page = &mut MetricsPageWriter(encoder);
         let snapshot = &*self.snapshot;
-        let mut quotas: Vec<&QuotaUsage> = snapshot.budgets.iter().collect();
-        quotas.push(&self.unread_quota);
 
         write_agent_metrics(page, snapshot)?;
         write_member_metrics(page, snapshot)?;
@@ -205,8 +259,30 @@ impl Collector for AgentMetricsCollector {
         write_bootstrap_metrics(page, snapshot)?;
         write_server_metrics(page, snapshot, self.has_heartbeat)?;
         write_space_metrics(page, &self.server)?;
-        write_tls_metrics(page, &self.server.tls)?;
-        write_backup_metrics(page, self.status.backup.as_ref())?;
+        write_tls_metrics(page, &self.server.tls)
+    }
+}
+
+/// The collector for the agent's own work. Some of these metrics change with every request, and none reads the members.
+#[derive(Debug)]
+struct ActivityMetricsCollector {
+    snapshot: Arc<Snapshot>,
+    backup: Option<BackupStatus>,
+    repairs: BTreeMap<RepairCause, u64>,
+    /// The usage of the API's quota on unread responses.
+    unread_quota: QuotaUsage,
+    /// Number of times that the configuration was read.
+    config_loads: u64,
+}
+
+impl Collector for ActivityMetricsCollector {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let page = &mut MetricsPageWriter(encoder);
+        let snapshot = &*self.snapshot;
+        let mut quotas: Vec<&QuotaUsage> = snapshot.budgets.iter().collect();
+        quotas.push(&self.unread_quota);
+
+        write_backup_metrics(page, self.backup.as_ref())?;
         write_discovery_metrics(page, snapshot)?;
         write_quota_metrics(page, &quotas)?;
         write_event_and_io_metrics(page, snapshot)?;
@@ -214,15 +290,18 @@ impl Collector for AgentMetricsCollector {
         let help = "Number of times the configuration was loaded, including at startup.";
         page.counter("config_readings", help, [(NO_LABELS, self.config_loads)])?;
 
-        write_repair_metrics(page, &self.server)?;
+        write_repair_metrics(page, &self.repairs)?;
         write_counter_metrics(page, snapshot)
     }
 }
 
-fn write_repair_metrics(page: &mut MetricsPageWriter<'_>, server: &ServerMetrics) -> fmt::Result {
+fn write_repair_metrics(
+    page: &mut MetricsPageWriter<'_>,
+    counts: &BTreeMap<RepairCause, u64>,
+) -> fmt::Result {
     let help = "Voters that this agent removed in an automatic repair, by cause.";
     let repairs = RepairCause::ALL.iter().map(|cause| {
-        let count = server.repairs.get(cause).copied().unwrap_or(0);
+        let count = counts.get(cause).copied().unwrap_or(0);
         ([("cause", cause.code())], count)
     });
     page.counter("repairs", help, repairs)
@@ -738,10 +817,17 @@ mod tests {
 
     #[test]
     fn output_matches_golden_file() {
-        let collector = AgentMetricsCollector {
-            snapshot: Arc::new(fixture::snapshot(7)),
-            status: fixture::api().0.handle.status(&fixture::snapshot(7)),
+        let snapshot = Arc::new(fixture::snapshot(7));
+        let of_cluster = agent_registry(ClusterMetricsCollector {
+            snapshot: snapshot.clone(),
+            status: fixture::api().0.handle.status(),
+            server: ServerMetrics::default(),
             has_heartbeat: false,
+        });
+        let of_activity = agent_registry(ActivityMetricsCollector {
+            snapshot,
+            backup: None,
+            repairs: [(RepairCause::DataLost, 2)].into(),
             unread_quota: QuotaUsage {
                 name: "api_bytes",
                 used: 0,
@@ -749,16 +835,10 @@ mod tests {
                 refused: 2,
             },
             config_loads: 1,
-            server: ServerMetrics {
-                repairs: [(RepairCause::DataLost, 2)].into(),
-                ..ServerMetrics::default()
-            },
-        };
-        let mut registry = Registry::with_prefix("chronik_agent");
-        registry.register_collector(Box::new(collector));
+        });
 
-        let mut text = String::new();
-        prometheus_text::encode(&mut text, &registry).unwrap();
+        let parts = [of_cluster, of_activity].map(|part| Format::Prometheus.encode(&part));
+        let text = parts.concat();
 
         // Ignore the log line counter, which other tests also increment.
         let lines = text

@@ -10,7 +10,7 @@ use crate::{
     api::notices::{Event, Events},
     http::{
         request::query::Query,
-        response::{IndexedResponse, json::json, problem::Problem},
+        response::{IndexedResponse, cache::CacheKey, json::json, problem::Problem},
         state::Api,
     },
     snapshot::Snapshot,
@@ -26,13 +26,14 @@ pub(crate) async fn get(
     let index = |snapshot: &Snapshot| snapshot.notices.last();
     let snapshot = api.snapshot(&query, index).await?;
 
-    let notices = snapshot
-        .notices
-        .events()
-        .map(|event| Event::of(event, &snapshot.about));
-    let body = json(&Events {
-        index: index(&snapshot),
-        notices: notices.collect(),
+    let key = CacheKey::new("/v1/notices").with_version(index(&snapshot));
+    let body = api.shared.response_cache.get(key, || {
+        let events = snapshot.notices.events();
+        let notices = events.map(|event| Event::of(event, &snapshot.about));
+        json(&Events {
+            index: index(&snapshot),
+            notices: notices.collect(),
+        })
     });
     Ok(IndexedResponse::new(&snapshot, index(&snapshot), body).to_response(&headers))
 }

@@ -7,13 +7,14 @@ use axum::{
     http::{HeaderMap, Uri},
     response::Response,
 };
-use bytes::Bytes;
 
 use crate::{
     api::{self, failure_domains},
     http::{
         request::query::Query,
-        response::{IndexedResponse, json::json, problem::Problem},
+        response::{
+            IndexedResponse, cache::CacheKey, json::json, problem::Problem, shared_body::SharedBody,
+        },
         state::Api,
     },
     snapshot::Snapshot,
@@ -33,10 +34,11 @@ pub(crate) async fn get(
 }
 
 /// Returns the JSON body of `GET /v1/quorum`, cached until the agent next publishes its state.
-pub(crate) fn cached_body(api: &Api, snapshot: &Arc<Snapshot>) -> Bytes {
-    let render = || json(&quorum(snapshot));
-    let cache = &api.shared.response_cache;
-    cache.entry(snapshot).quorum.get_or_init(render).clone()
+pub(crate) fn cached_body(api: &Api, snapshot: &Arc<Snapshot>) -> SharedBody {
+    let key = CacheKey::new("/v1/quorum").with_snapshot(snapshot);
+    api.shared
+        .response_cache
+        .get(key, || json(&quorum(snapshot)))
 }
 
 fn voter_list(snapshot: &Snapshot) -> Vec<api::QuorumVoter> {

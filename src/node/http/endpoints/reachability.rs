@@ -71,7 +71,7 @@ pub(crate) async fn get(
     let body = json(&ReachabilityResponse {
         live: Reachability { from, left_out },
         silent_seeds: snapshot.unjoined_seeds(),
-        failed: failed_agents(&api.handle.assess(&snapshot)),
+        failed: failed_agents(&api.handle.assessed_status().report.status),
     });
     Ok(IndexedResponse::with_content_etag(members.index, body).to_response(&headers))
 }

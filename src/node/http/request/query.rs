@@ -47,6 +47,15 @@ impl Query {
             .map(|(_, value)| value.as_str())
     }
 
+    /// Encodes the parameters that select the response, which are all but those for long polling.
+    pub(crate) fn selection(&self) -> String {
+        let pairs = self.0.iter();
+        let selecting = pairs.filter(|(key, _)| !POLL_KEYS.contains(&key.as_str()));
+        form_urlencoded::Serializer::new(String::new())
+            .extend_pairs(selecting)
+            .finish()
+    }
+
     /// Returns the value of `key`, if any. Fails if the key appears more than once.
     pub(crate) fn one(&self, key: &str) -> Result<Option<&str>, Problem> {
         let mut values = self.all(key);
@@ -85,6 +94,12 @@ impl Query {
             (None, None) => Ok(None),
         }
     }
+}
+
+/// Returns true if a request may wait for a change.
+pub(crate) fn is_long_poll(uri: &Uri) -> bool {
+    let query = uri.query().unwrap_or_default();
+    form_urlencoded::parse(query.as_bytes()).any(|(key, _)| key == "index")
 }
 
 fn unknown_key_error(key: &str, known: &[&str]) -> Problem {

@@ -225,7 +225,7 @@ pub(crate) async fn cancel(State(api): State<Api>) -> Result<Response, Problem> 
         }
     }
 
-    let status = api.handle.status(&api.handle.snapshot());
+    let status = api.handle.status();
     Ok(ok_response(json(&status)))
 }
 

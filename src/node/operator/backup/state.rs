@@ -42,6 +42,19 @@ pub(crate) struct BackupLink {
 impl UnwindSafe for BackupLink {}
 impl RefUnwindSafe for BackupLink {}
 
+/// Tells whether the state or the listing of a link has changed since a given moment.
+#[derive(Debug)]
+pub(crate) struct BackupChanges {
+    state: watch::Receiver<ControllerState>,
+    listing: watch::Receiver<Listing>,
+}
+
+impl BackupChanges {
+    pub(crate) fn has_any(&self) -> bool {
+        self.state.borrow().has_changed() || self.listing.borrow().has_changed()
+    }
+}
+
 #[derive(Debug)]
 pub(crate) enum BackupCommand {
     Report(Box<LauncherReport>, Responder<Instruction>),
@@ -85,6 +98,13 @@ impl BackupLink {
 
     pub(crate) fn listing(&self) -> watch::Ref<'_, Listing> {
         self.listing.borrow()
+    }
+
+    pub(crate) fn changes_from_now(&self) -> BackupChanges {
+        BackupChanges {
+            state: self.state.subscribe(),
+            listing: self.listing.subscribe(),
+        }
     }
 
     /// Tells the task that the local server has asked to leave its cluster. The notice is dropped if the queue is full.

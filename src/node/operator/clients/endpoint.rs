@@ -7,6 +7,7 @@ use axum::{
     http::{HeaderMap, StatusCode, Uri},
     response::Response,
 };
+use bytes::Bytes;
 use chronik_core::{
     membership::Membership,
     node::{ClusterName, EndpointName},
@@ -18,7 +19,7 @@ use crate::{
     http::{
         endpoints::members::RequiredTag,
         request::query::Query,
-        response::{IndexedResponse, json::json, problem::Problem},
+        response::{IndexedResponse, cache::CacheKey, json::json, problem::Problem},
         state::Api,
     },
     services::server_list::{ServerList, ServersUnknown},
@@ -31,10 +32,16 @@ pub(crate) async fn get(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let query = Query::parse(&uri, &["tag", "endpoint"])?;
-    let (snapshot, list) = wait_for_list(&api, &query).await?;
+    let filter = Filter::from_query(&query)?;
+    let snapshot = wait_for_list(&api, &query).await?;
     let index = snapshot.servers.index;
 
-    let body = json(&Servers { index, list });
+    let render = || {
+        let list = filter.apply(&snapshot)?;
+        Ok(json(&Servers { index, list }))
+    };
+    let key = cache_key("/v1/servers", &query, &snapshot);
+    let body = api.shared.response_cache.try_get(key, render)?;
     Ok(IndexedResponse::with_content_etag(index, body).to_response(&headers))
 }
 
@@ -45,18 +52,33 @@ pub(crate) async fn prometheus(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let query = Query::parse(&uri, &["endpoint", "port", "tag"])?;
-    let endpoint = parse_endpoint(&query)?;
+    let filter = Filter::from_query(&query)?;
     let port = query.one("port")?.map(parse_port).transpose()?;
-    if endpoint.is_some() == port.is_some() {
+    if filter.endpoint.is_some() == port.is_some() {
         return Err(Problem::bad_request(
             "the query needs either `endpoint=NAME` or `port=NUMBER`",
         ));
     }
 
-    let (snapshot, list) = wait_for_list(&api, &query).await?;
-    let index = snapshot.servers.index;
+    let snapshot = wait_for_list(&api, &query).await?;
+
+    // The spelling of the endpoint is checked against all members.
+    let key = cache_key("/v1/servers/prometheus", &query, &snapshot)
+        .with_version(snapshot.membership.index);
+    let render = || render_targets(&snapshot, &filter, port);
+    let body = api.shared.response_cache.try_get(key, render)?;
+    Ok(IndexedResponse::with_content_etag(snapshot.servers.index, body).to_response(&headers))
+}
+
+fn render_targets(
+    snapshot: &Snapshot,
+    filter: &Filter,
+    port: Option<NonZeroU16>,
+) -> Result<Bytes, Problem> {
+    let list = filter.apply(snapshot)?;
+    let endpoint = &filter.endpoint;
     if list.servers.is_empty()
-        && let Some(endpoint) = &endpoint
+        && let Some(endpoint) = endpoint
     {
         check_spelling(endpoint, &snapshot.membership)?;
     }
@@ -73,7 +95,7 @@ pub(crate) async fn prometheus(
         }
     }
 
-    Ok(IndexedResponse::with_content_etag(index, json(&groups)).to_response(&headers))
+    Ok(json(&groups))
 }
 
 /// Fails if there are live servers, but no member has the endpoint, whatever its status and checks.
@@ -111,28 +133,53 @@ fn parse_port(text: &str) -> Result<NonZeroU16, Problem> {
     text.parse().map_err(invalid)
 }
 
-/// Returns a snapshot and its servers that match the query, after waiting for a change if it is a long poll.
-async fn wait_for_list(api: &Api, query: &Query) -> Result<(Arc<Snapshot>, ServerList), Problem> {
-    let tags = RequiredTag::all_in(query)?;
-    let endpoint = parse_endpoint(query)?;
+/// Returns the snapshot from which to answer, after waiting for a change of the list if the query is a long poll.
+async fn wait_for_list(api: &Api, query: &Query) -> Result<Arc<Snapshot>, Problem> {
     api.handle.channels.has_clients.send_replace(true);
+    api.snapshot(query, |snapshot| snapshot.servers.index).await
+}
 
-    let snapshot = api
-        .snapshot(query, |snapshot| snapshot.servers.index)
-        .await?;
-    let mut list = Arc::unwrap_or_clone(snapshot.servers.list.clone().map_err(unavailable)?);
+fn cache_key(route: &'static str, query: &Query, snapshot: &Snapshot) -> CacheKey {
+    CacheKey::new(route)
+        .with_query(query)
+        .with_version(snapshot.servers.index)
+        .with_version(is_cut_off(snapshot))
+}
 
-    list.servers
-        .retain(|server| tags.iter().all(|tag| tag.is_in(server.tags.iter())));
-    if let Some(endpoint) = &endpoint {
+fn is_cut_off(snapshot: &Snapshot) -> bool {
+    snapshot.view.completeness == Completeness::CutOff
+}
+
+/// The conditions in the query string. A server must match all of them.
+struct Filter {
+    tags: Vec<RequiredTag>,
+    endpoint: Option<EndpointName>,
+}
+
+impl Filter {
+    fn from_query(query: &Query) -> Result<Self, Problem> {
+        Ok(Self {
+            tags: RequiredTag::all_in(query)?,
+            endpoint: parse_endpoint(query)?,
+        })
+    }
+
+    /// Returns the matching servers of `snapshot`.
+    fn apply(&self, snapshot: &Snapshot) -> Result<ServerList, Problem> {
+        let mut list = Arc::unwrap_or_clone(snapshot.servers.list.clone().map_err(unavailable)?);
+
         list.servers
-            .retain(|server| server.endpoints.contains_key(endpoint));
-    }
+            .retain(|server| self.tags.iter().all(|tag| tag.is_in(server.tags.iter())));
+        if let Some(endpoint) = &self.endpoint {
+            list.servers
+                .retain(|server| server.endpoints.contains_key(endpoint));
+        }
 
-    if list.servers.is_empty() && snapshot.view.completeness == Completeness::CutOff {
-        return Err(unavailable(ServersUnknown::CutOff));
+        if list.servers.is_empty() && is_cut_off(snapshot) {
+            return Err(unavailable(ServersUnknown::CutOff));
+        }
+        Ok(list)
     }
-    Ok((snapshot, list))
 }
 
 fn unavailable(why: ServersUnknown) -> Problem {

@@ -2,17 +2,22 @@
 
 use axum::{
     extract::State,
-    http::{StatusCode, Uri},
+    http::{StatusCode, Uri, header::CONTENT_TYPE},
+    response::{IntoResponse as _, Response},
 };
+use bytes::Bytes;
 use chronik_os::clock::now;
 
 use crate::{
-    api::health::{HealthCheck, HealthEvidence},
+    api::{
+        bootstrap::Server,
+        health::{HealthCheck, HealthEvidence},
+    },
     handle::Handle,
     http::{
         endpoints::{bootstrap::to_api_bootstrap, local_server::to_api_server},
         request::query::Query,
-        response::problem::Problem,
+        response::{cache::CacheKey, problem::Problem},
         state::Api,
     },
     operator::repair,
@@ -21,33 +26,57 @@ use crate::{
 
 /// Responds with HTTP 200 if the condition in `for` holds, and otherwise with 503 and the reasons. `for=vote` also
 /// fails while the server is being drained for its maintenance turn.
-pub(crate) async fn get(State(api): State<Api>, uri: Uri) -> Result<String, Problem> {
-    let checks = Query::parse(&uri, &["for"])?.choices::<HealthCheck>("for")?;
+pub(crate) async fn get(State(api): State<Api>, uri: Uri) -> Result<Response, Problem> {
+    let query = Query::parse(&uri, &["for"])?;
+    let checks = query.choices::<HealthCheck>("for")?;
     let [check] = checks[..] else {
         return Err(Problem::bad_request(
             "the query needs one condition, such as `for=vote`",
         ));
     };
 
-    let snapshot = api.handle.snapshot();
-    let report = to_api_server(&api.shared.last_report, &snapshot);
+    let assessed = api.handle.assessed_status();
+    let snapshot = &assessed.snapshot;
+    let report = to_api_server(&api.shared.last_report, snapshot);
+    let is_draining = api.handle.operator.turns.turn().is_draining(now());
+
+    // A heartbeat and a drain expire without a new assessment.
+    let is_up = report.as_ref().and_then(|report| report.up);
+    let key = CacheKey::new("/v1/health")
+        .with_query(&query)
+        .with_version(assessed.revision)
+        .with_version(is_up == Some(true))
+        .with_version(is_draining);
+    let render = || evaluate(&api, check, snapshot, report, is_draining);
+    let body = api.shared.response_cache.try_get(key, render)?;
+
+    Ok(([(CONTENT_TYPE, "text/plain; charset=utf-8")], body.bytes()).into_response())
+}
+
+fn evaluate(
+    api: &Api,
+    check: HealthCheck,
+    snapshot: &Snapshot,
+    report: Option<Server>,
+    is_draining: bool,
+) -> Result<Bytes, Problem> {
     let evidence = HealthEvidence {
         report,
-        ..health_evidence(&api.handle, &snapshot)
+        ..health_evidence(&api.handle, snapshot)
     };
 
     let failed = |detail: &str| Problem::new(StatusCode::SERVICE_UNAVAILABLE, detail);
     if evidence.voters.is_none() && api.shared.driver.is_some() {
         return Err(failed("the local server has not been polled yet"));
     }
-    if check == HealthCheck::Vote && api.handle.operator.turns.turn().is_draining(now()) {
+    if check == HealthCheck::Vote && is_draining {
         return Err(failed(
             "the local server is about to go out of service for its maintenance turn",
         ));
     }
 
     match evidence.check(check) {
-        Ok(passed) => Ok(format!("{passed}\n")),
+        Ok(passed) => Ok(format!("{passed}\n").into()),
         Err(problems) => Err(failed(&problems.join("; "))),
     }
 }
@@ -63,6 +92,6 @@ pub(crate) fn health_evidence(handle: &Handle, snapshot: &Snapshot) -> HealthEvi
         is_voter: known.has_vote(handle.roster().source),
         report: None,
         voters: repair::endpoint::build_voters_response(handle, snapshot).ok(),
-        status: handle.status(&handle.snapshot()),
+        status: handle.status(),
     }
 }

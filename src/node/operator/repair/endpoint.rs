@@ -235,7 +235,7 @@ pub(crate) fn build_voters_response(
     let seen = require_server_status(snapshot)?;
     let health = handle.operator.repair.get().server_health.clone();
     let data_lost = handle
-        .status(&handle.snapshot())
+        .status()
         .problems
         .into_iter()
         .filter(|problem| problem.code == "data_lost")

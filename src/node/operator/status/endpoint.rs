@@ -6,13 +6,10 @@ use axum::{
     response::Response,
 };
 
-use crate::{
-    api::status::ClusterStatus,
-    http::{
-        request::query::Query,
-        response::{IndexedResponse, json::json, problem::Problem},
-        state::Api,
-    },
+use crate::http::{
+    request::query::Query,
+    response::{IndexedResponse, cache::CacheKey, json::json, problem::Problem},
+    state::Api,
 };
 
 pub(crate) async fn get(
@@ -22,16 +19,14 @@ pub(crate) async fn get(
 ) -> Result<Response, Problem> {
     // This call only waits, if the request is a long poll. The status has its own index, outside the snapshot.
     let query = Query::parse(&uri, &[])?;
-    api.snapshot(&query, |_| api.handle.operator.status.get().index)
+    api.snapshot(&query, |_| api.handle.operator.status.index())
         .await?;
 
-    // The index must not be newer than the content.
-    let index = api.handle.operator.status.get().index;
-    let status = ClusterStatus {
-        index,
-        ..api.handle.status(&api.handle.snapshot())
-    };
-    Ok(IndexedResponse::with_content_etag(status.index, json(&status)).to_response(&headers))
+    let assessed = api.handle.assessed_status();
+    let status = &assessed.report.response;
+    let key = CacheKey::new("/v1/status").with_version(assessed.revision);
+    let body = api.shared.response_cache.get(key, || json(status));
+    Ok(IndexedResponse::with_content_etag(status.index, body).to_response(&headers))
 }
 
 #[cfg(test)]

@@ -24,7 +24,7 @@ use crate::{
     },
     http::{
         request::query::Query,
-        response::{IndexedResponse, json::json, problem::Problem},
+        response::{IndexedResponse, cache::CacheKey, json::json, problem::Problem},
         state::Api,
     },
     snapshot::Snapshot,
@@ -41,11 +41,18 @@ pub(crate) async fn get(
         return Err(Problem::bad_request(detail.to_owned()));
     }
 
-    let snapshot = api.handle.snapshot();
-    let status = api.handle.assess(&snapshot);
-    let history = api.handle.operator.status.get().hosts.clone();
+    let assessed = api.handle.assessed_status();
+    let snapshot = &assessed.snapshot;
 
-    let body = json(&to_api_hosts(&status, &history, &snapshot));
+    let key = CacheKey::new("/v1/hosts").with_version(assessed.hosts_revision);
+    let render = || {
+        json(&to_api_hosts(
+            &assessed.report.status,
+            &assessed.history,
+            snapshot,
+        ))
+    };
+    let body = api.shared.response_cache.get(key, render);
     Ok(IndexedResponse::with_content_etag(snapshot.membership.index, body).to_response(&headers))
 }
 

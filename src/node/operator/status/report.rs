@@ -1,10 +1,12 @@
 //! Collects the facts for the core's status function, and converts its result to the API's form.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
 
 use chronik_backup::backup_state::{describe_recovery, timestamp};
 use chronik_core::{membership::ReservedTag, view::View};
-use chronik_os::clock::now;
 use chronik_rules::{
     planner::NextStep,
     status::{
@@ -21,7 +23,10 @@ use chronik_servers::{
     },
 };
 
-use super::{loopback_endpoints, old_backups, providers, stray_hosts};
+use super::{
+    assessed::{Basis, StatusReport, TimedFacts},
+    loopback_endpoints, old_backups, providers, stray_hosts,
+};
 use crate::{
     api::{
         Time,
@@ -48,31 +53,57 @@ pub(crate) struct Sources<'a> {
     pub(crate) repair: &'a RepairState,
 }
 
-/// Returns the response to `GET /v1/status`.
-pub(crate) fn current(state: &OperatorState, snapshot: &Snapshot) -> ClusterStatus {
-    let repair = state.repair.get();
-    let sources = Sources::new(snapshot, state, &repair);
-    sources.describe(&sources.assess())
+pub(super) fn assess(state: &OperatorState, snapshot: &Snapshot, now: Instant) -> StatusReport {
+    assess_with_view(state, snapshot, &snapshot.view, now)
 }
 
-pub(crate) fn assess(state: &OperatorState, snapshot: &Snapshot) -> Status {
-    Sources::new(snapshot, state, &state.repair.get()).assess()
-}
+pub(super) fn assess_with_view(
+    state: &OperatorState,
+    snapshot: &Snapshot,
+    view: &View,
+    now: Instant,
+) -> StatusReport {
+    let basis = Basis {
+        change_count: state.change_count(),
+        backup: state.backup.link.as_ref().map(BackupLink::changes_from_now),
+        timed: timed_facts(state, snapshot, now),
+    };
+    let sources = Sources {
+        snapshot,
+        view,
+        state,
+        repair: &state.repair.get(),
+    };
 
-impl<'a> Sources<'a> {
-    fn new(snapshot: &'a Snapshot, state: &'a OperatorState, repair: &'a RepairState) -> Self {
-        Self {
-            snapshot,
-            view: &snapshot.view,
-            state,
-            repair,
-        }
+    let status = sources.assess(&basis.timed);
+    StatusReport {
+        basis,
+        response: sources.describe(&status),
+        status,
     }
+}
+
+/// Reads all that depends on `now`. The other facts tell the time by the snapshot.
+pub(super) fn timed_facts(state: &OperatorState, snapshot: &Snapshot, now: Instant) -> TimedFacts {
+    let host = state.launch.host();
+    TimedFacts {
+        obstacle: host.obstacle(now),
+        is_launching: host.is_launching(state.turns.is_supervised(now), now),
+        leave_obstacle: state.launch.leave_obstacle(now),
+        maintenance_end: state.turns.window().until(now),
+        defrag_notes: state.space.defragmenter().notes(&own_name(snapshot), now),
+    }
+}
+
+fn own_name(snapshot: &Snapshot) -> String {
+    snapshot
+        .myself()
+        .map_or_else(|| snapshot.about.id.to_string(), |me| me.name.to_string())
 }
 
 impl Sources<'_> {
     /// Collects the agent's facts, and has the core assess the cluster's health from them.
-    pub(crate) fn assess(self) -> Status {
+    fn assess(self, timed: &TimedFacts) -> Status {
         let Self {
             snapshot,
             view,
@@ -82,7 +113,6 @@ impl Sources<'_> {
         let inputs = state.status.get();
         let backup_link = state.backup.link.as_ref();
         let store = backup_link.map(|link| link.state().clone());
-        let is_supervised = state.turns.is_supervised(now());
 
         status::assess(&Facts {
             me: snapshot.about.id,
@@ -103,8 +133,8 @@ impl Sources<'_> {
                 .as_deref()
                 .map(|seen| local_server(seen, repair)),
             launcher: status::Launcher {
-                obstacle: state.launch.host().obstacle(now()),
-                is_launching: state.launch.host().is_launching(is_supervised, now()),
+                obstacle: timed.obstacle.clone(),
+                is_launching: timed.is_launching,
             },
             backups: store.as_ref().map(|state| Backups {
                 state,
@@ -127,21 +157,19 @@ impl Sources<'_> {
                     .clone()
                     .zip(state.cloud.get().ordinals.clone()),
             },
-            standalone: self.standalone_problems(),
+            standalone: self.standalone_problems(timed),
         })
     }
 
     /// Returns the problems and notes that the shell finds itself, and that the core only passes on.
-    fn standalone_problems(self) -> Vec<Problem> {
+    fn standalone_problems(self, timed: &TimedFacts) -> Vec<Problem> {
         let Self {
             snapshot,
             state,
             repair,
             ..
         } = self;
-        let me = self.own_name();
-        let leave_obstacle = state.launch.leave_obstacle(now());
-        let maintenance_end = state.turns.window().until(now());
+        let me = own_name(self.snapshot);
 
         let mut problems = providers::problems(snapshot);
         for (subject, error) in &repair.unsaved {
@@ -159,13 +187,13 @@ impl Sources<'_> {
         problems.extend(stray_hosts::note(snapshot));
         problems.extend(loopback_endpoints::problem(&snapshot.membership));
         problems.extend(self.lagging_hosts());
-        problems.extend(state.space.defragmenter().notes(&me, now()));
+        problems.extend(timed.defrag_notes.clone());
 
-        if let Some(why) = leave_obstacle {
+        if let Some(why) = &timed.leave_obstacle {
             let message = format!("{me} is waiting to leave the cluster: {why}");
             problems.push(Problem::note(Code::LeavePending, Some(&me), message));
         }
-        if let Some(end) = maintenance_end {
+        if let Some(end) = timed.maintenance_end {
             let end = Time::at(&snapshot.about, end).0;
             let message = format!(
                 "maintenance mode is on until {end:.0}, so no voter is replaced automatically"
@@ -194,7 +222,7 @@ impl Sources<'_> {
 
     /// A handler's output may contain a secret, so only the log has it.
     fn failing_handlers(self) -> Vec<Problem> {
-        let me = self.own_name();
+        let me = own_name(self.snapshot);
         let fix = "correct the error that this agent's log shows; the problem ends with the next \
                    successful run, or with a restart of the agent";
 
@@ -208,7 +236,7 @@ impl Sources<'_> {
 
     /// These are only notes, because rollouts wait for a healthy cluster, and one may bring the corrected setting.
     fn auto_scaling_notes(self) -> Vec<Problem> {
-        let me = self.own_name();
+        let me = own_name(self.snapshot);
         let fix = "if this persists, check the --aws-* flags against the group's hooks, and the \
                    instance's role";
 
@@ -249,7 +277,7 @@ impl Sources<'_> {
         }
 
         // This host is left out, because its own certificate check reports the retired CA unless it has a worse fault.
-        let me = self.own_name();
+        let me = own_name(self.snapshot);
         let needing_restart = hosts
             .iter()
             .filter(|(ids, _)| ids.needs_restart())
@@ -265,7 +293,7 @@ impl Sources<'_> {
     }
 
     /// Converts the status to the API's form.
-    pub(crate) fn describe(self, status: &Status) -> ClusterStatus {
+    fn describe(self, status: &Status) -> ClusterStatus {
         let Self {
             snapshot, state, ..
         } = self;
@@ -312,10 +340,10 @@ impl Sources<'_> {
         let has_seats = roster.source == chronik_core::mode::VoterSource::Agents;
 
         ClusterStatus {
-            index: state.status.get().index,
+            index: state.status.index(),
             cluster: snapshot.about.cluster.clone(),
             cluster_id: snapshot.founding.cluster.as_ref().map(|cluster| cluster.id),
-            node: self.own_name(),
+            node: own_name(self.snapshot),
             health: status.health,
             summary: status.summary.clone(),
             failures_tolerated: status.failures_tolerated,
@@ -429,13 +457,6 @@ impl Sources<'_> {
             undo_backup: recovery.undo_backup.clone(),
             message: format!("the cluster was recovered {}", describe_recovery(recovery)),
         })
-    }
-
-    fn own_name(self) -> String {
-        self.snapshot.myself().map_or_else(
-            || self.snapshot.about.id.to_string(),
-            |me| me.name.to_string(),
-        )
     }
 }
 

@@ -1,11 +1,18 @@
 //! Follows the status from one snapshot to the next.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Instant};
 
-use chronik_rules::status::{Condition, Status};
+use chronik_core::view::View;
+use chronik_rules::status::Condition;
 
-use super::{hosts_endpoint::history::HostHistory, report::Sources, state::StatusInputs};
-use crate::api::{Time, status::ClusterStatus};
+use super::{
+    assessed::StatusReport, hosts_endpoint::history::HostHistory, report, state::StatusInputs,
+};
+use crate::{
+    api::{Time, status::ClusterStatus},
+    operator::state::OperatorState,
+    snapshot::Snapshot,
+};
 
 #[derive(Default)]
 pub(crate) struct StatusTracker {
@@ -18,30 +25,38 @@ pub(crate) struct StatusTracker {
 }
 
 impl StatusTracker {
-    pub(crate) fn assess(&mut self, sources: Sources<'_>) -> Status {
-        let status = sources.assess();
-        let shown = Some(comparable(sources.describe(&status)));
+    /// Assesses `snapshot` before it has its `view` and is published.
+    pub(crate) fn assess(
+        &mut self,
+        state: &OperatorState,
+        snapshot: &Snapshot,
+        view: &View,
+        now: Instant,
+    ) -> StatusReport {
+        let report = report::assess_with_view(state, snapshot, view, now);
+        let shown = Some(comparable(report.response.clone()));
         self.has_changed = shown != self.last;
         self.last = shown;
-        self.condition = status.condition.as_ref().map(Condition::encode);
-        if let Some(hosts) = self.hosts.next(&status, sources.snapshot, sources.view) {
+
+        self.condition = report.status.condition.as_ref().map(Condition::encode);
+        if let Some(hosts) = self.hosts.next(&report.status, snapshot, view) {
             self.hosts = Arc::new(hosts);
         }
-        status
+        report
     }
 
-    /// Publishes the history of the hosts, and ends the long polls if the status has changed.
-    pub(crate) fn publish(&self, inputs: &StatusInputs, index_base: u64) {
-        if !Arc::ptr_eq(&inputs.get().hosts, &self.hosts) {
-            inputs
-                .state
-                .update(|state| state.hosts = self.hosts.clone());
-        }
+    /// Publishes the result of the last `assess`, with a new index if the status has changed.
+    pub(crate) fn publish(
+        &self,
+        inputs: &StatusInputs,
+        snapshot: &Arc<Snapshot>,
+        mut report: StatusReport,
+    ) {
         if self.has_changed {
-            inputs
-                .state
-                .update(|state| state.index = state.index.max(index_base).wrapping_add(1));
+            let index = inputs.index().max(snapshot.about.index_base());
+            report.response.index = index.wrapping_add(1);
         }
+        inputs.publish(snapshot.clone(), report, self.hosts.clone());
     }
 }
 

@@ -68,7 +68,7 @@ pub(crate) async fn get(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     Query::parse(&uri, &[])?;
-    let index = api.handle.operator.status.get().index;
+    let index = api.handle.operator.status.index();
     Ok(IndexedResponse::with_content_etag(index, json(&status(&api))).to_response(&headers))
 }
 

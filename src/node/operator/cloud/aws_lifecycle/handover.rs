@@ -51,7 +51,7 @@ pub(super) async fn wait(handle: &Handle, configuration: &LiveConfig) {
             None if !has_data(&snapshot) && now() >= began + WAIT_WITHOUT_DATA => None,
             None => seat_step(handle, &snapshot),
             Some(server) if server.kind().properties().has_pinned_data && is_voter => {
-                turn_step(handle, &snapshot)
+                turn_step(handle)
             }
             Some(_) => removal_step(handle, &config).await,
         };
@@ -92,9 +92,9 @@ fn has_data(snapshot: &Snapshot) -> bool {
 }
 
 /// Takes a turn for a server whose removal could lose data. Its termination then lets another host take its place.
-fn turn_step(handle: &Handle, snapshot: &Snapshot) -> Option<String> {
+fn turn_step(handle: &Handle) -> Option<String> {
     // The restarts after the last replacement come first, and this host's own would need its turn.
-    let status = handle.status(snapshot);
+    let status = handle.status();
     let mut problems = status.problems.iter();
     let restart = problems.find(|problem| {
         problem.is_old_peer_address() && problem.node.as_ref() != Some(&status.node)

@@ -12,13 +12,14 @@ use chronik_core::{
     roster::Roster,
     view::View,
 };
+use chronik_os::clock::now;
 use chronik_rules::planner::{Finding, MemberState, MemberVerdict, NextStep, SharedState, Verdict};
 
 use super::*;
 use crate::{
     api::status::{ClusterStatus, Health},
     http::fixture,
-    operator::status::report::Sources,
+    operator::status::report,
     snapshot::{ShownVerdict, Snapshot},
 };
 
@@ -233,13 +234,7 @@ fn show(snapshot: &Snapshot, verdict: Verdict) -> ClusterStatus {
 }
 
 fn status(api: &Api, snapshot: &Snapshot) -> ClusterStatus {
-    let sources = Sources {
-        snapshot,
-        view: &View::default(),
-        state: &api.handle.operator,
-        repair: &api.handle.operator.repair.get(),
-    };
-    sources.describe(&sources.assess())
+    report::assess_with_view(&api.handle.operator, snapshot, &View::default(), now()).response
 }
 
 fn codes(status: &ClusterStatus) -> Vec<&str> {

@@ -22,6 +22,7 @@ use super::{history::MAX_CHANGES, *};
 use crate::{
     api::hosts::{HostChange, HostHealth, HostRole, Seat, ServiceState},
     http::fixture,
+    operator::status::report,
     snapshot::AgentStartupInfo,
 };
 
@@ -447,7 +448,7 @@ fn seat_healths(snapshot: &Snapshot) -> Vec<HostHealth> {
 fn assess(snapshot: &Snapshot) -> Status {
     let handle = fixture::api().0.handle;
     handle.operator.status.set_roster(&snapshot.roster);
-    handle.assess(snapshot)
+    report::assess(&handle.operator, snapshot, snapshot.taken).status
 }
 
 /// Returns the snapshot of a cluster in which the hosts with these numbers hold the seats, each with a complete copy.

@@ -683,7 +683,7 @@ fn write_variant(text: &mut String, name: &str, variant: Variant) {
     }
     write_status(text, name, status(&api, &snapshot));
 
-    let assessed = report::assess(operator, &snapshot);
+    let assessed = report::assess(operator, &snapshot, now()).status;
     for host in &assessed.hosts {
         if host.health != HostHealth::Ok || host.is_waiting || !host.remarks.is_empty() {
             let remarks = Vec::from_iter(host.remarks.iter().map(ToString::to_string));
