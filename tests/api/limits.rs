@@ -2,7 +2,7 @@
 //! other clients may be affected. Prints memory use and latency.
 
 use std::{
-    io::{ErrorKind, Read, Write},
+    io::{BufRead as _, BufReader, ErrorKind, Read, Write},
     net::TcpStream,
     time::Duration,
 };
@@ -152,6 +152,36 @@ fn thousand_long_polls_take_little_memory_and_a_change_wakes_them() {
         during_kb < before_kb + MAX_GROWTH_KB,
         "RSS {before_kb} -> {during_kb} kB"
     );
+}
+
+/// Above 32 connections, each new one evicts the oldest. Every poll here has an outdated index, and so returns at once.
+#[test]
+fn evicted_connection_stays_open_only_for_long_polls() {
+    const WATCHERS: usize = 100;
+    const POLL: &str = "HEAD /v1/quorum?index=1 HTTP/1.1\r\nHost: localhost\r\n\r\n";
+
+    let agent = start_with_max_open_files();
+    let poll = |stream: &mut TcpStream| {
+        stream.write_all(POLL.as_bytes()).unwrap();
+        let lines = BufReader::new(stream).lines().map(Result::unwrap);
+        let head = Vec::from_iter(lines.take_while(|line| !line.is_empty()));
+        assert_eq!(head.first().map(String::as_str), Some("HTTP/1.1 200 OK"));
+    };
+
+    let mut watchers = Vec::new();
+    for _ in 0..WATCHERS {
+        let mut stream = connect(&agent);
+        poll(&mut stream);
+        watchers.push(stream);
+    }
+    watchers.iter_mut().for_each(poll);
+
+    // After any other request, the eviction takes effect.
+    let oldest = &mut watchers[0];
+    write!(oldest, "GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
+    assert!(read_until_closed(oldest).starts_with("HTTP/1.1 200 "));
+    // An idle timeout would have closed the others too.
+    poll(&mut watchers[1]);
 }
 
 /// Three kinds of slow client open 900 + 40 + 20 connections, just below the agent's limit of 1,024.

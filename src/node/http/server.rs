@@ -1,12 +1,6 @@
 //! Accepts and serves HTTP connections, with connection limits, timeouts and graceful shutdown.
 
-use std::{
-    pin::pin,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-};
+use std::{future::pending, pin::pin, sync::Arc};
 
 use axum::body::Body;
 use chronik_os::accept_loop::{AcceptFailures, EvictionQueue};
@@ -15,7 +9,7 @@ use hyper::{Request, body::Incoming, server::conn::http1};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
-    sync::{Semaphore, oneshot},
+    sync::{Semaphore, oneshot, watch},
     task::JoinSet,
     time::timeout,
 };
@@ -28,6 +22,7 @@ use super::{
     },
     listener::{AcceptedApiStream, ApiConnectionInfo, Listener},
     middleware::ApiMiddleware,
+    request::query::is_long_poll,
     shutdown::ApiShutdownSignal,
 };
 
@@ -36,7 +31,8 @@ use super::{
 ///
 /// Once many connections are open, each new one evicts the oldest, so that idle ones cannot lock clients out. An
 /// evicted connection closes after its current response, or at once if it is idle. One that has sent no request yet
-/// first gets `EVICTION_GRACE` to send one.
+/// first gets `EVICTION_GRACE` to send one. One that sends only long polls stays open while there is a free permit,
+/// because all watchers would otherwise reconnect after every change.
 pub(super) async fn accept(
     listener: Listener,
     middleware: Arc<ApiMiddleware>,
@@ -84,14 +80,15 @@ pub(super) async fn accept(
 
         let middleware = middleware.clone();
         let stopping = stopping.clone();
+        let permits = permits.clone();
         connections.spawn(async move {
             let _permit = permit;
             match stream {
                 AcceptedApiStream::Tcp(stream) => {
-                    serve_client(stream, info, middleware, stopping, eviction).await
+                    serve_client(stream, info, middleware, stopping, eviction, &permits).await
                 }
                 AcceptedApiStream::Unix(stream) => {
-                    serve_client(stream, info, middleware, stopping, eviction).await
+                    serve_client(stream, info, middleware, stopping, eviction, &permits).await
                 }
             }
         });
@@ -104,6 +101,22 @@ pub(super) async fn accept(
     }
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum RequestKind {
+    LongPoll,
+    Other,
+}
+
+impl RequestKind {
+    fn of(request: &Request<Incoming>) -> Self {
+        if is_long_poll(request.uri()) {
+            Self::LongPoll
+        } else {
+            Self::Other
+        }
+    }
+}
+
 /// Serves one connection until it closes, it is evicted or the HTTP server shuts down.
 async fn serve_client(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -111,11 +124,12 @@ async fn serve_client(
     middleware: Arc<ApiMiddleware>,
     stopping: ApiShutdownSignal,
     eviction: oneshot::Receiver<()>,
+    permits: &Semaphore,
 ) {
     let middleware = &*middleware;
-    let has_request = &AtomicBool::new(false);
+    let (requests, mut last_request) = watch::channel(None);
     let service = hyper::service::service_fn(move |request: Request<Incoming>| {
-        has_request.store(true, Ordering::Relaxed);
+        requests.send_replace(Some(RequestKind::of(&request)));
         middleware
             .handle_request(request.map(Body::new), info)
             .never_error()
@@ -136,19 +150,34 @@ async fn serve_client(
     // Pin the future where it is created: moving it would double the memory used per connection.
     let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
 
+    // Returns false if the client has not sent a request, so that there is nothing to finish.
+    let evicted = async {
+        if eviction.await.is_err() {
+            return pending().await;
+        }
+
+        // The client may have only just connected, so give its first request time to arrive.
+        let first_request = last_request.wait_for(Option::is_some);
+        if timeout(EVICTION_GRACE, first_request).await.is_err() {
+            return false;
+        }
+
+        let must_close = |kind: &Option<RequestKind>| {
+            *kind != Some(RequestKind::LongPoll) || permits.available_permits() == 0
+        };
+        last_request.wait_for(must_close).await.ok();
+        true
+    };
+
     let ended = tokio::select! {
         ended = connection.as_mut() => ended,
         () = stopping.wait() => {
             connection.as_mut().graceful_shutdown();
             connection.await
         }
-        Ok(()) = eviction => {
-            // The client may have only just connected, so give its first request time to arrive.
-            if !has_request.load(Ordering::Relaxed) {
-                let has_ended = timeout(EVICTION_GRACE, connection.as_mut()).await.is_ok();
-                if has_ended || !has_request.load(Ordering::Relaxed) {
-                    return;
-                }
+        has_request = evicted => {
+            if !has_request {
+                return;
             }
             connection.as_mut().graceful_shutdown();
             connection.await
