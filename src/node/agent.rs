@@ -3,7 +3,7 @@
 
 // The agent's life, from the outside in: the process runs one instance at a time, whose main task is the event loop.
 mod event_loop;
-mod gossip_thread;
+mod gossip_runtime;
 mod instance;
 mod process;
 mod stranded;

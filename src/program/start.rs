@@ -95,7 +95,7 @@ fn run_agent(options: Options, unit_warnings: &[String]) -> ExitCode {
         tracing::warn!("possible configuration mistake: {warning}");
     }
 
-    // The runtime has two worker threads, however many CPUs the host has. The agent starts another for gossip.
+    // The runtime has two worker threads, however many CPUs the host has. Gossip has a runtime of its own.
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     let runtime = match builder.worker_threads(2).enable_all().build() {
         Ok(runtime) => runtime,

@@ -265,8 +265,6 @@ impl EventLoop {
         self.announce_operator_results(now());
 
         while !self.leaving.is_done {
-            // The TCP tasks share this thread, and only the runtime notices a datagram that has arrived meanwhile.
-            tokio::task::yield_now().await;
             let wake = self.wait_for_wake(stop.as_mut(), has_stop_fired).await;
             has_stop_fired |= matches!(wake, WakeReason::Stop);
 
@@ -283,7 +281,7 @@ impl EventLoop {
 
             self.start_writes(now);
             if self.machine.awaits_save() {
-                // Other tasks use this thread's CPU clock during the wait for the disk.
+                // After the wait for the disk, this task may run on another thread, which has another CPU clock.
                 self.tcp.cpu_limiter.record_iteration(stopwatch.elapsed());
                 self.wait_for_epoch(now).await;
                 stopwatch = CpuStopwatch::start();

@@ -27,7 +27,7 @@ use super::{
         handler::{self, Handler},
         user_events::UserEventTask,
     },
-    gossip_thread::GossipThread,
+    gossip_runtime::GossipRuntime,
     pending_key::{self, KeyUse},
     publishing::publish_snapshots::{Publisher, SnapshotSources},
     quarantine::Clearance,
@@ -88,7 +88,7 @@ pub struct Agent {
     /// True if the agent announces its gossip key, but does not use it yet.
     pub(super) has_pending_key: bool,
     /// Runs the event loop and `streams`.
-    gossip_thread: GossipThread,
+    gossip_runtime: GossipRuntime,
 }
 
 /// The sockets on which the agent serves its clients.
@@ -131,14 +131,14 @@ impl Agent {
         let config = configuration.now().config.clone();
         let state = StateDir::open(&config.state_dir)?;
         let listeners = bind_listeners(&config).await?;
-        let gossip_thread = GossipThread::start()?;
+        let gossip_runtime = GossipRuntime::start()?;
         let binding = Box::pin(bind_gossip(&config, &state, hints));
         let GossipBinding {
             sockets,
             advertised,
             is_outer,
             clearance,
-        } = gossip_thread.adopt(binding).await?;
+        } = gossip_runtime.adopt(binding).await?;
         let Sockets {
             datagrams,
             tcp,
@@ -302,7 +302,7 @@ impl Agent {
         cloud_tags::restore(&config.state_dir, &pollers, &handle);
 
         // The event loop's timer belongs to the runtime in which it is created.
-        let entered = gossip_thread.runtime().enter();
+        let entered = gossip_runtime.handle().enter();
         let event_loop = Box::new(EventLoop::new(
             machine, state, inputs, sources, publisher, outputs, new_key,
         ));
@@ -324,7 +324,7 @@ impl Agent {
             is_outer,
             has_started_server,
             has_pending_key: pending_key.is_some(),
-            gossip_thread,
+            gossip_runtime,
         })
     }
 
@@ -340,7 +340,7 @@ impl Agent {
     /// Runs until `stop` completes or a client asks the agent to leave, then leaves the cluster gracefully. A reset of
     /// the node's state and a move end the run in the same way, and the result then tells the caller to bind again.
     ///
-    /// Gossip runs on a thread of its own, and all other tasks on the caller's runtime.
+    /// Gossip runs on two threads of its own, and all other tasks on the caller's runtime.
     ///
     /// # Errors
     /// Fails if a task exits unexpectedly or panics.
@@ -399,7 +399,7 @@ impl Agent {
             let exit = Box::pin(event_loop.run(stop)).await;
             FinishedTask::EventLoop(event_loop, exit)
         };
-        tasks.spawn_on(gossip, self.gossip_thread.runtime());
+        tasks.spawn_on(gossip, self.gossip_runtime.handle());
 
         let configuration = self.configuration.clone();
         let handle = self.handle.clone();
@@ -414,7 +414,7 @@ impl Agent {
 
         let streams = transport::accept(self.streams, self.requests, quotas);
         let streams = streams.map(|()| FinishedTask::Other("stream"));
-        tasks.spawn_on(streams, self.gossip_thread.runtime());
+        tasks.spawn_on(streams, self.gossip_runtime.handle());
 
         #[cfg(feature = "dns")]
         if let Some(dns) = self.listeners.dns {
