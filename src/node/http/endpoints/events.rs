@@ -595,8 +595,9 @@ mod tests {
         let mut next = fixture::snapshot(7);
         let member = next.myself().unwrap();
         let subjects = vec![notice::Subject::of(member); SERVERS];
+        let server = Arc::new(UsableServer::of(member, None));
         let list = ServerList {
-            servers: vec![Arc::new(UsableServer::of(member, None)); SERVERS],
+            servers: vec![server; SERVERS],
             leader: None,
             stale: false,
         };
