@@ -9,6 +9,7 @@ mod encryption;
 mod file_provider;
 mod forget;
 mod host_conditions;
+mod kept_connection;
 mod kubernetes;
 mod large_seed_lists;
 mod maintenance;

@@ -246,7 +246,7 @@ pub(crate) struct LoopChannels {
     pub(crate) succession_request:
         watch::Sender<Option<chronik_core::succession::SuccessionRequest>>,
     /// The value of `--replace-failed`, from the start and from each reload; `None` for `never`.
-    pub(crate) replace_after: watch::Sender<Option<std::time::Duration>>,
+    pub(crate) replace_after: watch::Sender<Option<Duration>>,
     /// True while `leave --for-good` or the termination hook asks the voters to let this host go.
     pub(crate) is_retiring: watch::Sender<bool>,
     /// What a maintenance turn without a driver needs from the event loop.

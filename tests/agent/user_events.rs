@@ -34,3 +34,26 @@ fn event_of_another_member_arrives_once() {
         "{notices}"
     );
 }
+
+/// The later events make the record too large for a datagram.
+#[test]
+fn events_outlive_a_sender_that_is_killed_once_the_command_has_returned() {
+    let receiver = AgentProcess::start(&["--profile", "local"]);
+    let myself = receiver.get("/v1/self").json();
+    let seed = myself["addr"].as_str().unwrap();
+    let mut sender = AgentProcess::start(&["--profile", "local", "--join", seed]);
+    for agent in [&receiver, &sender] {
+        assert_eq!(run(["wait", "--for=members=2", &agent.http_flag()]).code, 0);
+    }
+
+    let payload = "x".repeat(500);
+    for name in ["first", "second", "third", "last-deploy"] {
+        assert_eq!(run(["event", name, &payload, &sender.http_flag()]).code, 0);
+    }
+    sender.kill();
+
+    poll_until(STEP_TIMEOUT, || {
+        let notices = receiver.get("/v1/notices").body;
+        notices.contains("last-deploy").ok_or(notices)
+    });
+}

@@ -679,9 +679,10 @@ impl GossipComponents {
         }
 
         if self.should_forward(&rumour) {
-            match &rumour {
-                Rumour::Left(leave) => self.spread_leave(**leave, &mut out, now),
-                _ => self.swim.broadcast(&rumour.encode()),
+            if let Rumour::Left(leave) = &rumour {
+                self.spread_leave(**leave, &mut out, now);
+            } else {
+                self.swim.broadcast(&rumour.encode());
             }
         }
 
