@@ -7,7 +7,7 @@ use std::{
 
 use bytes::Bytes;
 
-use super::Stamp;
+use super::identity::signed_record::Stamp;
 use crate::{
     node::{Epoch, NodeId},
     wire::{KeyChange, MemberKeys, PacketId},

@@ -4,6 +4,7 @@
 
 use std::{ops::Range, time::Duration};
 
+use chronik_core::gossip::Timing;
 use rand::{
     RngExt as _,
     seq::{IndexedRandom as _, SliceRandom as _},
@@ -23,7 +24,7 @@ use crate::{
 
 const SIZES: [usize; 4] = [2, 3, 12, 60];
 const EVENTS_PER_SEED: usize = 3;
-/// Outlasts the wait for remembered members, and one round of probes among 60.
+/// Outlasts the wait for remembered members.
 const SETTLE_TIME: Duration = Duration::from_secs(20);
 /// The time within which handlers must know of a power loss.
 const HANDLER_TIME: Duration = Duration::from_secs(12);
@@ -250,8 +251,10 @@ fn run_events(fleet: &mut ServiceFleet, events: &[Event]) -> Outcome {
     Ok(())
 }
 
+/// Also waits for one round of probes, in which each member shows every other that its address is its own.
 fn settle(fleet: &mut ServiceFleet) -> Outcome {
-    fleet.run(SETTLE_TIME)?;
+    let round = Timing::LAN.probe_period * u32::try_from(fleet.size() + 2).unwrap();
+    fleet.run(SETTLE_TIME.max(round))?;
     fleet.check_handlers()
 }
 
