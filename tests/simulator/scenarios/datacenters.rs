@@ -144,8 +144,9 @@ fn failure_is_known_locally_at_lan_speed_and_everywhere_within_two_seconds() {
     }
 }
 
+/// If a link loses the request for a confirmation, the third member gives it with its next probe of the victim.
 #[test]
-fn crash_of_a_datacenters_only_member_is_known_within_two_seconds() {
+fn crash_of_a_datacenters_only_member_is_known_within_three_seconds() {
     for (seed, victim) in seed_count::each_case(30, &[0, 1, 2]) {
         let datacenters = 3;
         let members_each = 1;
@@ -155,7 +156,7 @@ fn crash_of_a_datacenters_only_member_is_known_within_two_seconds() {
 
         let [_, known_everywhere] = local_and_global_detection_times(&mut world, &sites, victim);
         assert!(
-            known_everywhere <= 2 * SECOND,
+            known_everywhere <= 3 * SECOND,
             "seed {seed}: {known_everywhere:?}"
         );
     }

@@ -349,6 +349,10 @@ fn blip_twice(world: &mut Simulation, absent: &[HostIndex], rest: &[HostIndex]) 
     }
 }
 
+/// The time from the end of an outage until all lists are right, of which one probe period is the wait for a first probe.
+const RECOVERY_TIME: Duration =
+    Duration::from_millis(3_700).saturating_add(Timing::LAN.probe_period);
+
 /// An outage of the first `absent` of `count` hosts.
 #[derive(Debug, Clone, Copy)]
 struct OutageCase {
@@ -449,13 +453,13 @@ fn deaths_are_known_after_outage_in_small_fleet() {
         outage_cases(3, &seconds, 64),
         outage_cases(12, &seconds, 32),
     ];
-    assert_each_within(4 * SECOND, &cases.concat(), time_until_deaths_are_known);
+    assert_each_within(RECOVERY_TIME, &cases.concat(), time_until_deaths_are_known);
 }
 
 #[test]
 fn deaths_are_known_after_outage_in_large_fleet() {
     let cases = outage_cases(60, &[1, 4, 40], 3);
-    assert_each_within(4 * SECOND, &cases, time_until_deaths_are_known);
+    assert_each_within(RECOVERY_TIME, &cases, time_until_deaths_are_known);
 }
 
 /// Hosts change a tag during an outage. Returns the time from its end until all list each other as alive, with those tags.
@@ -497,13 +501,13 @@ fn lists_are_current_after_outage_in_small_fleet() {
     let seconds = [1, 2, 4, 15, 28, 600];
     let cases =
         [(2, 64), (3, 64), (12, 16)].map(|(count, seeds)| outage_cases(count, &seconds, seeds));
-    assert_each_within(4 * SECOND, &cases.concat(), time_until_lists_are_current);
+    assert_each_within(RECOVERY_TIME, &cases.concat(), time_until_lists_are_current);
 }
 
 #[test]
 fn lists_are_current_after_outage_in_large_fleet() {
     let cases = outage_cases(60, &[1, 4, 40], 3);
-    assert_each_within(4 * SECOND, &cases, time_until_lists_are_current);
+    assert_each_within(RECOVERY_TIME, &cases, time_until_lists_are_current);
 }
 
 #[test]
@@ -548,7 +552,7 @@ fn host_that_dies_after_outages_stays_suspect_until_it_fails() {
                 world.run_for(2 * SECOND);
                 Outage::Partition.end(&mut world, live, &[dying]);
             }
-            world.run_for(3 * SECOND);
+            world.run_for(RECOVERY_TIME);
 
             for node in live {
                 let status = world.status(*node, dying);
