@@ -57,3 +57,23 @@ fn events_outlive_a_sender_that_is_killed_once_the_command_has_returned() {
         notices.contains("last-deploy").ok_or(notices)
     });
 }
+
+#[test]
+fn sender_warns_if_all_other_agents_have_crashed() {
+    let mut other = AgentProcess::start(&["--profile", "local"]);
+    let myself = other.get("/v1/self").json();
+    let seed = myself["addr"].as_str().unwrap();
+    let sender = AgentProcess::start(&["--profile", "local", "--join", seed]);
+    let joined = run(["wait", "--for=members=2", &sender.http_flag()]);
+    assert_eq!(joined.code, 0);
+    other.kill();
+    poll_until(STEP_TIMEOUT, || {
+        let members = sender.get("/v1/members").body;
+        members.contains(r#""status":"failed""#).ok_or(members)
+    });
+
+    let sent = run(["event", "deploy", &sender.http_flag()]);
+
+    assert_eq!(sent.code, 0, "{sent:?}");
+    assert!(sent.stderr.contains("no other member responds"), "{sent:?}");
+}

@@ -229,7 +229,8 @@ def test_refresh_launching_first_and_then_terminating_first(deploy, record_prope
 def test_replaced_host_returns_to_another_seat(deploy, record_property, server):
     deployment = deploy(server)
     deployment.form()
-    stopped, terminated, third = deployment.seats
+    # Without a check, the creator keeps its seat while it is only stopped.
+    terminated, stopped, third = deployment.seats
 
     stopped.kill()
     deployment.hand_over(stopped, deployment.launch().start())

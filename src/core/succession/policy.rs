@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     bootstrap::{Bootstrap, Cluster, ClusterId},
-    membership::{Member, MemberStatus, Membership, ReservedTag},
+    membership::{Member, MemberStatus, Membership, ReservedTag, check_results},
     node::{NodeId, Role},
 };
 
@@ -300,10 +300,22 @@ impl Policy<'_> {
         self.is_full(id) && self.bootstrap.claims_data(*id, self.cluster_id)
     }
 
-    /// Returns true if `id` may have the last copy of the data, because no other live voter is known to have one.
+    /// Returns true if the server of `id` may still be copying: a launcher reports its first file, and its agent has no check.
+    pub(super) fn may_be_partial(&self, id: &NodeId) -> bool {
+        let is_copied = self.seats.entry_of(*id).is_some_and(|seat| seat.is_copied);
+        let member = self.membership.members.get(id);
+        is_copied && !member.is_some_and(check_results::has_check)
+    }
+
+    /// Returns true if `id` may have the last copy of the data, because no other live voter is known to have as good a one.
     pub(super) fn may_have_last_copy(&self, id: &NodeId) -> bool {
         let has_other_copy = |voter: &Member| {
-            voter.id != *id && self.has_reported_copy(&voter.id) && !Notes::of(voter).is_retiring
+            let is_worse = check_results::has_failing_check(voter)
+                || (self.may_be_partial(&voter.id) && !self.may_be_partial(id));
+            voter.id != *id
+                && self.has_reported_copy(&voter.id)
+                && !Notes::of(voter).is_retiring
+                && !is_worse
         };
         self.is_full(id) && !self.live_voters().any(has_other_copy)
     }
