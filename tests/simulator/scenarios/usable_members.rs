@@ -253,7 +253,7 @@ fn run_events(fleet: &mut ServiceFleet, events: &[Event]) -> Outcome {
 
 /// Also waits for one round of probes, in which each member shows every other that its address is its own.
 fn settle(fleet: &mut ServiceFleet) -> Outcome {
-    let round = Timing::LAN.probe_period * u32::try_from(fleet.size() + 2).unwrap();
+    let round = Timing::LAN.probe_period.mul_f64((fleet.size() + 2) as f64);
     fleet.run(SETTLE_TIME.max(round))?;
     fleet.check_handlers()
 }
