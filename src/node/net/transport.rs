@@ -242,7 +242,8 @@ async fn answer(
     is_silent: &mut bool,
 ) {
     let first_request = async {
-        stream.readable().await.ok()?;
+        // `readable` would not do, because it may return although nothing has arrived.
+        stream.peek(&mut [0]).await.ok()?;
         *is_silent = false;
         read_start(stream).await
     };
