@@ -76,8 +76,8 @@ pub struct Holder {
     /// True if its agent has refused its server's last request because of the data.
     pub is_refused: bool,
     pub has_failing_check: bool,
-    /// True if its server may still be copying: a launcher has reported its first file, and its agent has no check.
-    pub may_be_partial: bool,
+    /// True if its copy is known to be complete. One that counts only because it has a first file is not.
+    pub is_certain: bool,
     pub going: Option<Going>,
 }
 
@@ -117,8 +117,7 @@ impl Copies {
         if let Some(gap) = self.gap(host.id) {
             self.check_gap(host, going, gap)?;
         }
-        let has_certain_copy = others().any(|other| other.is_complete() && !other.may_be_partial);
-        if going == Going::Permanently && !has_certain_copy {
+        if going == Going::Permanently && !others().any(|other| other.is_certain) {
             return Err(MustStay::CopiesUnchecked);
         }
         Ok(())
@@ -285,7 +284,7 @@ mod tests {
             is_reported: state != 'e' && state != 'u',
             is_refused: state == 'r',
             has_failing_check: state == 'c',
-            may_be_partial: state == 'p',
+            is_certain: state == '+',
             going: match state {
                 't' => Some(Going::Temporarily),
                 'l' => Some(Going::Permanently),

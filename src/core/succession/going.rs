@@ -32,7 +32,7 @@ impl Seating<'_> {
                 is_reported: !has_data || policy.has_reported_copy(&seat.holder),
                 is_refused: member.is_some_and(|member| Notes::of(member).refusal.is_some()),
                 has_failing_check: member.is_some_and(check_results::has_failing_check),
-                may_be_partial: policy.may_be_partial(&seat.holder),
+                is_certain: !has_data || policy.has_certain_copy(&seat.holder),
                 going: seat.going.or(is_retiring.then_some(Going::Permanently)),
             }
         };
@@ -51,7 +51,7 @@ impl Seating<'_> {
             let has_other_copy = copies
                 .holders
                 .iter()
-                .any(|holder| holder.is_live && holder.is_reported);
+                .any(|holder| holder.is_live && holder.is_certain);
             return if may_have_data && !has_other_copy {
                 Err(MustStay::LastCopy)
             } else {

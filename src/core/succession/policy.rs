@@ -9,6 +9,7 @@ use std::{
 use super::{
     announcement::Readiness,
     content::Content,
+    copies::Going,
     notes::Notes,
     schedule::Proposal,
     seats::Seats,
@@ -300,24 +301,32 @@ impl Policy<'_> {
         self.is_full(id) && self.bootstrap.claims_data(*id, self.cluster_id)
     }
 
-    /// Returns true if the server of `id` may still be copying: a launcher reports its first file, and its agent has no check.
-    pub(super) fn may_be_partial(&self, id: &NodeId) -> bool {
-        let is_copied = self.seats.entry_of(*id).is_some_and(|seat| seat.is_copied);
-        let member = self.membership.members.get(id);
-        is_copied && !member.is_some_and(check_results::has_check)
+    /// Returns true if `id` is a live voter whose copy is certain to be complete, and stays.
+    pub(super) fn has_certain_copy(&self, id: &NodeId) -> bool {
+        let (Some(seat), Some(member)) =
+            (self.seats.entry_of(*id), self.membership.members.get(id))
+        else {
+            return false;
+        };
+        let notes = Notes::of(member);
+        let is_leaving = notes.is_retiring || seat.going == Some(Going::Permanently);
+        let is_complete = if check_results::has_check(member) {
+            !check_results::has_failing_check(member)
+        } else {
+            seat.is_whole
+        };
+
+        self.is_live(id)
+            && self.has_reported_copy(id)
+            && notes.refusal.is_none()
+            && is_complete
+            && !is_leaving
     }
 
-    /// Returns true if `id` may have the last copy of the data, because no other live voter is known to have as good a one.
+    /// Returns true if `id` may have the last complete copy of the data, because no other is certain.
     pub(super) fn may_have_last_copy(&self, id: &NodeId) -> bool {
-        let has_other_copy = |voter: &Member| {
-            let is_worse = check_results::has_failing_check(voter)
-                || (self.may_be_partial(&voter.id) && !self.may_be_partial(id));
-            voter.id != *id
-                && self.has_reported_copy(&voter.id)
-                && !Notes::of(voter).is_retiring
-                && !is_worse
-        };
-        self.is_full(id) && !self.live_voters().any(has_other_copy)
+        let mut others = self.list.voters.iter().filter(|voter| *voter != id);
+        self.is_full(id) && !others.any(|voter| self.has_certain_copy(voter))
     }
 
     fn heirs(&self) -> Voters {

@@ -64,11 +64,11 @@ pub(super) struct Seat {
     #[n(6)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) going: Option<Going>,
-    /// True once a launcher has started a server empty on this seat. A launcher reports data from its first file on.
+    /// True if the data is known to be more than the beginning of a copy. Without this mark, only a check can show that.
     #[n(7)]
     #[cbor(default)]
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) is_copied: bool,
+    pub(super) is_whole: bool,
 }
 
 /// A host without a seat that has the data of the member with this `ordinal`.
@@ -151,7 +151,7 @@ impl Seat {
             content: Content::Unknown,
             former: None,
             going: None,
-            is_copied: false,
+            is_whole: false,
         }
     }
 
@@ -180,12 +180,14 @@ impl Seat {
             Content::Unknown | Content::Empty => {}
         }
         self.content = Content::Unknown;
+        self.is_whole = false;
     }
 
     fn receive_data(&mut self, ordinal: u32) {
         self.ordinal = ordinal;
         self.content = Content::Full;
         self.former = None;
+        self.is_whole = false;
     }
 }
 
@@ -345,6 +347,7 @@ impl Seats {
             seat.content = Content::Unknown;
             seat.former = None;
             seat.going = None;
+            seat.is_whole = false;
         }
         seats
     }
@@ -409,8 +412,6 @@ impl Seats {
                     *seat = Seat {
                         ip: voter.ip.or(seat.ip),
                         former: seat.former,
-                        // The voter may bring this seat's volume.
-                        is_copied: voter.is_copied || seat.is_copied,
                         ..voter
                     };
                 }

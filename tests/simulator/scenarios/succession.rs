@@ -2,6 +2,7 @@
 
 mod data;
 mod defaults;
+mod first_file;
 mod group;
 mod hooks;
 mod identity;

@@ -2,8 +2,7 @@
 
 use chronik_core::{
     bootstrap::ServerReport,
-    membership::ReservedTag,
-    succession::{CreatorRefused, DataIdentity, NoPeers, RenewalRefused, SeatReport},
+    succession::{CreatorRefused, RenewalRefused},
 };
 
 use super::{
@@ -12,7 +11,7 @@ use super::{
     group::Group,
     seats::{
         Data, appoint, ask, creates, default_group, look, order_creation, reinstall_agents, report,
-        report_data_of, send, server_report, terminate_and_replace, with_data,
+        report_data_of, terminate_and_replace, with_data,
     },
 };
 use crate::{
@@ -39,51 +38,6 @@ fn stopped_host_loses_its_seat_unless_it_has_the_last_copy() {
 
         assert_eq!(look(&mut group, spare).is_ok(), has_other_copy);
     }
-}
-
-/// The other copy has been reported from its first file.
-#[test]
-fn stopped_creator_loses_its_seat_only_if_a_check_of_another_copy_passes() {
-    for (check, loses_seat) in [
-        (None, false),
-        (Some("db=failing"), false),
-        (Some("db=passing"), true),
-    ] {
-        let [keeper, other, _] = FOUNDERS;
-        let mut group = default_group(0);
-        appoint(&mut group, keeper);
-        report(&mut group, keeper, Data::Present);
-        join_in_place(&mut group, other);
-        group.cluster.world.drive_machine(other, |machine, now| {
-            machine.set_tag(ReservedTag::Checks, check, now)
-        });
-        let spare = group.launch(1)[0];
-
-        group.power_off(&[keeper]);
-        list_only_running_hosts(&mut group);
-        group.run_for(REPLACE_AFTER + 60 * SECOND);
-
-        assert_eq!(look(&mut group, spare).is_ok(), loses_seat, "{check:?}");
-    }
-}
-
-/// Starts an empty server as a launcher does, and reports its first file.
-fn join_in_place(group: &mut Group, host: HostIndex) {
-    assert!(!creates(group, host));
-    let peers = look(group, host).unwrap();
-    let start = SeatReport {
-        report: server_report(group, host, Data::Absent),
-        identity: Some(DataIdentity {
-            cluster_id: peers.cluster_id,
-            ordinal: peers.ordinal,
-        }),
-        is_start: true,
-    };
-
-    assert_eq!(send(group, host, start.clone()), Err(NoPeers::Agreeing));
-    group.run_for(5 * SECOND);
-    send(group, host, start).unwrap();
-    report(group, host, Data::Present);
 }
 
 #[test]

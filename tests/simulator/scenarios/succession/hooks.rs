@@ -92,7 +92,7 @@ enum Mutant {
     SkipsBallot,
     /// A server reports data before it has copied any.
     TakesAgentForCopy,
-    /// The seat does not record that a launcher fills it.
+    /// A launcher's report counts like the server's own.
     ForgetsFirstFile,
 }
 
@@ -430,13 +430,15 @@ impl Refresh {
             report: server_report(&self.group, index, data),
             identity,
             is_start: false,
+            is_inferred: self.recipe != Recipe::Report
+                && self.mutant != Some(Mutant::ForgetsFirstFile),
         };
         send(&mut self.group, index, report).is_ok()
     }
 
     /// Succeeds once an empty server may start.
     fn report_start(&mut self, index: HostIndex, identity: DataIdentity) -> Result<(), NoPeers> {
-        if self.recipe == Recipe::Report || self.mutant == Some(Mutant::ForgetsFirstFile) {
+        if self.recipe == Recipe::Report {
             return Ok(());
         }
 
@@ -444,6 +446,7 @@ impl Refresh {
             report: server_report(&self.group, index, Data::Absent),
             identity: Some(identity),
             is_start: true,
+            is_inferred: true,
         };
         send(&mut self.group, index, report)
     }

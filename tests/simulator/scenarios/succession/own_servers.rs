@@ -514,6 +514,7 @@ impl Run {
                 .map(|place| place.identity)
                 .filter(|_identity| self.recipe != Recipe::Plain),
             is_start: false,
+            is_inferred: self.recipe != Recipe::Plain,
         }
     }
 

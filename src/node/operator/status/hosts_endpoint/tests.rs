@@ -484,7 +484,7 @@ fn seated(holders: [Option<u8>; 3]) -> Snapshot {
             is_reported: true,
             is_refused: false,
             has_failing_check: false,
-            may_be_partial: false,
+            is_certain: true,
             going: None,
         }));
     }

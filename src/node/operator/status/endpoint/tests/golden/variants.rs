@@ -620,7 +620,7 @@ impl Case {
             is_reported: true,
             is_refused: false,
             has_failing_check: false,
-            may_be_partial: false,
+            is_certain: true,
             going: None,
         };
         self.forming().list(|it| {
