@@ -65,7 +65,7 @@ def name_server(stack: contextlib.ExitStack, folder: Path, ips: list[str]) -> It
     lines = [f"port={DNS_PORT}", "listen-address=127.0.0.1", "bind-interfaces", "no-resolv", "no-hosts", "local=/test/"]
     for number, ip in enumerate(ips):
         lines.append(f"host-record=all.test,{ip}")
-        # With a host record, dnsmasq would add the address to the SRV answer. The agent rejects those of 700 targets.
+        # With a host record, dnsmasq would add the address to the SRV answer, which is malformed for 700 targets.
         lines.append(f"address=/h{number}.test/{ip}")
         lines.append(f"srv-host=_chronik._udp.test,h{number}.test,7946")
     config = folder / "dnsmasq.conf"

@@ -185,6 +185,12 @@ impl Membership {
             .filter(|member| member.status.is_active())
     }
 
+    /// Returns true if this agent is the only live member, and others may return.
+    pub fn have_all_others_failed(&self) -> bool {
+        let mut members = self.members.values();
+        self.active().count() == 1 && members.any(|member| member.status == MemberStatus::Failed)
+    }
+
     /// Returns the alive or suspect members that have the server role.
     pub fn active_servers(&self) -> impl Iterator<Item = &Member> {
         self.active().filter(|member| member.role == Role::Server)

@@ -46,11 +46,14 @@ use super::{
 };
 use crate::setup;
 
+const NAME: &str = "chronik-agent";
+const VERSION: &str = env!("VERSION_WITH_COMMIT");
+
 /// Discovery and bootstrap sidecar for clustered servers that also repairs the cluster.
 #[derive(Debug, Parser)]
 #[command(
-    name = "chronik-agent",
-    version = env!("VERSION_WITH_COMMIT"),
+    name = NAME,
+    version = VERSION,
     args_conflicts_with_subcommands = true,
     after_help = "Every flag has an environment variable (CHRONIK_AGENT_ and its name in \
                   capitals, with _ for -) and a key of the same name in the --config file. \
@@ -218,6 +221,11 @@ impl Invocation {
         // Other spellings, such as Consul's `agent` command and long flags with one dash, are rewritten for clap.
         let words = flag_compat::normalized(std::env::args_os());
 
+        if words.get(1).is_some_and(|first| first == "--version") {
+            let without_flags = clap::Command::new(NAME).version(VERSION);
+            without_flags.try_get_matches_from(&words)?;
+        }
+
         // Parse the agent's flags without building the subcommands, which would permanently fragment the agent's heap.
         // If that fails, as it does for `--help`, the full parser below produces the message.
         let is_agent = words
@@ -301,6 +309,7 @@ impl Command {
             "health" => parse_flags(words).map(Self::Health),
             "config" => parse_flags(words).map(Self::Config),
             "tags" => parse_flags(words).map(Self::Tags),
+            "keygen" if words.len() == 1 => Some(Self::Keygen),
             "keys" => parse_flags(words).map(Self::Keys),
             "debug" => parse_flags(words).map(Self::Debug),
             "event" => parse_flags(words).map(Self::Event),
@@ -381,15 +390,7 @@ mod tests {
     use super::*;
 
     /// The commands that only the full parser knows.
-    const RUN_ONCE: [&str; 7] = [
-        "completions",
-        "demo",
-        "eject",
-        "keygen",
-        "man",
-        "secrets",
-        "setup",
-    ];
+    const RUN_ONCE: [&str; 6] = ["completions", "demo", "eject", "man", "secrets", "setup"];
 
     /// Command lines for the commands that need arguments, and have no example in the help.
     const FURTHER_LINES: [&str; 4] = [

@@ -15,7 +15,7 @@ use crate::{
     },
     http::{
         request::query::Query,
-        response::{IndexedResponse, json::json, problem::Problem},
+        response::{IndexedResponse, cache::CacheKey, json::json, problem::Problem},
         state::Api,
     },
     snapshot::Snapshot,
@@ -29,7 +29,13 @@ pub(crate) async fn get(
     let query = Query::parse(&uri, &["from", "to"])?;
     let index = |snapshot: &Snapshot| snapshot.membership.index;
     let snapshot = api.snapshot(&query, index).await?;
-    let body = json(&rtt(&snapshot, query.one("from")?, query.one("to")?)?);
+    let (from, to) = (query.one("from")?, query.one("to")?);
+
+    let key = CacheKey::new("/v1/rtt")
+        .with_query(&query)
+        .with_snapshot(&snapshot);
+    let render = || Ok(json(&rtt(&snapshot, from, to)?));
+    let body = api.shared.response_cache.try_get(key, render)?;
     // Derive the ETag from the body, because round-trip times change without increasing the index.
     Ok(IndexedResponse::with_content_etag(index(&snapshot), body).to_response(&headers))
 }

@@ -8,7 +8,6 @@ use axum::{
     http::{HeaderMap, StatusCode},
     response::Response,
 };
-use chronik_core::membership::MemberStatus;
 
 use crate::{
     api::notices::{SendEventRequest, SentEvent},
@@ -22,7 +21,6 @@ use crate::{
         state::Api,
     },
     notice::user_event,
-    snapshot::Snapshot,
 };
 
 const BODY_HINT: &str = r#"send {"name":"deploy","payload":"v2"}"#;
@@ -54,7 +52,7 @@ pub(crate) async fn send(
     let sending = api.handle.channels.user_events.send(name, payload);
     let event = sending.await.map_err(|refused| refusal(&refused))?;
 
-    if is_sole_survivor() || have_all_others_failed(&api.handle.snapshot()) {
+    if is_sole_survivor() || api.handle.snapshot().membership.have_all_others_failed() {
         let response = SentEvent {
             event,
             warning: Some(NOT_SPREAD.to_owned()),
@@ -71,13 +69,6 @@ pub(crate) async fn send(
         event,
         warning: None,
     })))
-}
-
-/// Returns true if this agent is the only live member, and others may return.
-fn have_all_others_failed(snapshot: &Snapshot) -> bool {
-    let mut members = snapshot.membership.members.values();
-    snapshot.membership.active().count() == 1
-        && members.any(|member| member.status == MemberStatus::Failed)
 }
 
 fn refusal(refused: &SendRefused) -> Problem {

@@ -128,7 +128,7 @@ pub(crate) fn local(api: &Api, snapshot: &Snapshot) -> Local {
         is_incompatible: operator.launch.host().mismatch(now()).is_some(),
         lacks_key: snapshot.encryption.keys.is_empty(),
         is_repair_off: config.replace_failed.0.is_none(),
-        is_in_maintenance: window_endpoint::status(api, snapshot).active,
+        is_in_maintenance: window_endpoint::is_active(api),
         is_kept_out: can_be_kept_out
             && (removal_record::is_in_effect(config) || is_removal_unrecorded),
         is_of_other_voter: snapshot

@@ -19,6 +19,7 @@ use crate::{
         request::{body::read_json, query::Query},
         response::{
             IndexedResponse,
+            cache::CacheKey,
             json::{json, ok_response},
             problem::Problem,
         },
@@ -39,7 +40,15 @@ pub(crate) async fn get(
 ) -> Result<Response, Problem> {
     Query::parse(&uri, &[])?;
     let snapshot = api.handle.snapshot();
-    let body = json(&status(&api, &snapshot));
+
+    // An open window counts down, so only the answer without one can be shared.
+    let render = || json(&status(&api, &snapshot));
+    let body = if is_active(&api) {
+        render().into()
+    } else {
+        let key = CacheKey::new("/v1/maintenance").with_snapshot(&snapshot);
+        api.shared.response_cache.get(key, render)
+    };
     Ok(IndexedResponse::with_content_etag(snapshot.membership.index, body).to_response(&headers))
 }
 
@@ -56,6 +65,10 @@ pub(crate) async fn start(
 
 pub(crate) async fn end(State(api): State<Api>) -> Result<Response, Problem> {
     set(&api, Duration::ZERO).await
+}
+
+pub(crate) fn is_active(api: &Api) -> bool {
+    api.handle.operator.turns.window().until(now()).is_some()
 }
 
 /// Returns the state of maintenance mode as this agent knows it.

@@ -1,10 +1,12 @@
 //! Implements `servers`, which lists the servers that clients should use.
 
-use std::{io, sync::Arc};
+use std::{collections::BTreeMap, io, sync::Arc};
 
-use chronik_core::{escape::shown, view::UsableServer};
-use chronik_node::{api::hosts::Hosts, services::server_list::ServerList};
+use chronik_core::{escape::shown, node::NodeId, view::UsableServer};
+use chronik_node::services::server_list::ServerList;
+use chronik_rules::status::HostRole;
 use clap::Args;
+use serde::Deserialize;
 
 use crate::cli::{
     client::{Client, RawApiResponse, with_query},
@@ -41,6 +43,20 @@ pub(crate) struct ServersArgs {
     endpoint: Option<String>,
 }
 
+type Roles = BTreeMap<NodeId, HostRole>;
+
+/// The fields of `/v1/hosts` that this command shows. Parsing the others would take most of its time.
+#[derive(Debug, Deserialize)]
+struct HostList {
+    hosts: Vec<ListedHost>,
+}
+
+#[derive(Debug, Deserialize)]
+struct ListedHost {
+    id: Option<NodeId>,
+    role: HostRole,
+}
+
 /// Prints the usable servers, once or on every change. An empty list gives [`Outcome::NothingMatched`].
 pub(crate) async fn run(args: &ServersArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let tags = args.tag.iter().map(|tag| ("tag", tag.clone()));
@@ -61,12 +77,12 @@ pub(crate) async fn run(args: &ServersArgs, output: &mut Output<'_>) -> Result<O
     // For JSON, `view.run` prints the response itself, and discards what this closure writes to standard output.
     let show = async |client: &Client, response: &RawApiResponse, output: &mut Output<'_>| {
         let list: ServerList = client.parse(PATH, response)?;
-        let hosts = if shows_roles {
-            Box::pin(client.get_json("/v1/hosts")).await.ok()
+        let roles = if shows_roles {
+            Box::pin(fetch_roles(client)).await.unwrap_or_default()
         } else {
-            None
+            Roles::new()
         };
-        print(args, &list.servers, hosts.as_ref(), output)?;
+        print(args, &list.servers, &roles, output)?;
         if list.stale {
             writeln!(
                 output.err,
@@ -86,11 +102,21 @@ pub(crate) async fn run(args: &ServersArgs, output: &mut Output<'_>) -> Result<O
     args.view.run(&path, format, output, show).await
 }
 
+async fn fetch_roles(client: &Client) -> Option<Roles> {
+    let list: HostList = client.get_json("/v1/hosts").await.ok()?;
+    let hosts = list.hosts.into_iter();
+    Some(
+        hosts
+            .filter_map(|host| Some((host.id?, host.role)))
+            .collect(),
+    )
+}
+
 /// Prints the servers in the chosen format. The default is a table on a terminal, and tab-separated lines otherwise.
 fn print(
     args: &ServersArgs,
     servers: &[Arc<UsableServer>],
-    hosts: Option<&Hosts>,
+    roles: &Roles,
     output: &mut Output<'_>,
 ) -> Result<(), CliError> {
     match args.format {
@@ -98,13 +124,13 @@ fn print(
             let template = args.template.as_deref().unwrap_or_default();
             print_template(template, servers, args.view.watch, output)?;
         }
-        Some(MembersFormat::Wide) => print_table(servers, hosts, HEADING.len(), output)?,
-        Some(MembersFormat::Table) => print_table(servers, hosts, NARROW_COLUMNS, output)?,
-        None if output.terminal => print_table(servers, hosts, NARROW_COLUMNS, output)?,
+        Some(MembersFormat::Wide) => print_table(servers, roles, HEADING.len(), output)?,
+        Some(MembersFormat::Table) => print_table(servers, roles, NARROW_COLUMNS, output)?,
+        None if output.terminal => print_table(servers, roles, NARROW_COLUMNS, output)?,
         // For JSON, the caller has printed the response and discards this output.
         Some(MembersFormat::Json) | None => {
             for server in servers {
-                writeln!(output.out, "{}", row(server, hosts, false).join("\t"))?;
+                writeln!(output.out, "{}", row(server, roles, false).join("\t"))?;
             }
         }
     }
@@ -166,7 +192,7 @@ fn lacks_only_endpoints(template: &str, server: &UsableServer) -> bool {
 /// Prints a table with the first `columns` columns.
 fn print_table(
     servers: &[Arc<UsableServer>],
-    hosts: Option<&Hosts>,
+    roles: &Roles,
     columns: usize,
     output: &mut Output<'_>,
 ) -> io::Result<()> {
@@ -177,7 +203,7 @@ fn print_table(
     let heading = HEADING.map(str::to_owned);
     let mut rows = vec![heading[..columns].to_vec()];
     for server in servers {
-        rows.push(row(server, hosts, output.terminal)[..columns].to_vec());
+        rows.push(row(server, roles, output.terminal)[..columns].to_vec());
     }
     if columns == NARROW_COLUMNS {
         table::omit_to_fit(output, &mut rows, &["IP", "ROLE"]);
@@ -185,11 +211,11 @@ fn print_table(
     table::show_sorted(output, rows, 0)
 }
 
-fn row(server: &UsableServer, hosts: Option<&Hosts>, is_terminal: bool) -> [String; 6] {
+fn row(server: &UsableServer, roles: &Roles, is_terminal: bool) -> [String; 6] {
     // Without a description, as from the port of `--metrics`, `voter` stands for every server that does not lead.
-    let role = match hosts.and_then(|hosts| hosts.get(server.id)) {
+    let role = match roles.get(&server.id) {
         _ if server.leader => "leader",
-        Some(host) => host.role.word(),
+        Some(role) => role.word(),
         None => "voter",
     };
 
