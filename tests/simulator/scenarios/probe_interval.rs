@@ -48,7 +48,15 @@ impl Fleet {
     }
 
     fn start(self) -> (Simulation, Vec<HostIndex>) {
+        self.start_with_skew(|_host| 0)
+    }
+
+    /// `skew_ms` gives the error of each host's clock.
+    fn start_with_skew(self, skew_ms: fn(i64) -> i64) -> (Simulation, Vec<HostIndex>) {
         let (mut world, hosts) = observers::cluster(self.members, self.seed);
+        for (number, host) in (0..).zip(&hosts) {
+            world.set_skew(*host, skew_ms(number));
+        }
         let (slow_hosts, fast_hosts) = hosts.split_at(self.slow_members);
 
         world.start_all(slow_hosts);
@@ -121,6 +129,24 @@ fn packet_loss_causes_no_failure_and_no_loss_of_quorum() {
         });
 
         assert_eq!(quorum_lost_after, None, "{fleet:?}");
+        assert_eq!(world.history.failures().next(), None, "{fleet:?}");
+    }
+}
+
+/// The agents take their turns to probe from their clocks, which are up to 20 s apart here.
+#[test]
+fn wrong_clocks_cause_no_failure_despite_packet_loss_and_short_pauses() {
+    for fleet in Fleet::all_mixes_of_probe_intervals() {
+        let (mut world, hosts) = fleet.start_with_skew(|number| number * 7_919 % 20_000);
+
+        world.network.loss = 0.1;
+        for host in hosts.iter().cycle().take(10) {
+            world.pause(*host);
+            world.run_for(SECOND / 2);
+            world.resume(*host);
+            world.run_for(5 * SECOND);
+        }
+
         assert_eq!(world.history.failures().next(), None, "{fleet:?}");
     }
 }
