@@ -305,7 +305,7 @@ impl Agents {
                 ordinal,
             }),
             is_start: matches!(data, Data::Starting(_)),
-            is_inferred: identity.is_some(),
+            is_inferred: false,
         }
     }
 
