@@ -303,11 +303,13 @@ impl Policy<'_> {
 
     /// Returns true if `id` is a live voter whose copy is certain to be complete, and stays.
     pub(super) fn has_certain_copy(&self, id: &NodeId) -> bool {
-        let (Some(seat), Some(member)) =
-            (self.seats.entry_of(*id), self.membership.members.get(id))
-        else {
+        let Some(seat) = self.seats.entry_of(*id) else {
             return false;
         };
+        let Some(member) = self.membership.members.get(id) else {
+            return false;
+        };
+
         let notes = Notes::of(member);
         let is_leaving = notes.is_retiring || seat.going == Some(Going::Permanently);
         let is_complete = if check_results::has_check(member) {

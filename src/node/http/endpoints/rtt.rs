@@ -29,7 +29,8 @@ pub(crate) async fn get(
     let query = Query::parse(&uri, &["from", "to"])?;
     let index = |snapshot: &Snapshot| snapshot.membership.index;
     let snapshot = api.snapshot(&query, index).await?;
-    let (from, to) = (query.one("from")?, query.one("to")?);
+    let from = query.one("from")?;
+    let to = query.one("to")?;
 
     let key = CacheKey::new("/v1/rtt")
         .with_query(&query)
