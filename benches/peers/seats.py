@@ -63,11 +63,11 @@ class SeatRun:
         answers = self._answers(founders)
         founded_s = now() - last_start
 
-        # The creator has the only copy that is certain to be complete, so it may not leave.
+        # These hosts have no check, so no copy is certain to be complete.
         leaver = next(host for host in founders if not answers[host]["create"])
         time.sleep(SETTLE_S)
         with self.cluster.net.inside(self.cluster.net.ns[leaver]):
-            words = [self.cluster.ad.bin, "leave", "--for-good"]
+            words = [self.cluster.ad.bin, "leave", "--for-good", "--i-will-lose-data"]
             subprocess.run(words, stdout=subprocess.DEVNULL, check=True, timeout=TIMEOUT_S)
 
         started = self._start(REPLACEMENT, [host for host in founders if host != leaver] + [REPLACEMENT])

@@ -218,7 +218,7 @@ fn exec_reports_a_joining_server_only_once_it_has_data() {
 
 #[test]
 fn host_goes_only_while_most_copies_stay() {
-    let founders = start_founders();
+    let (founders, _server) = start_checked_founders();
     let [first, second, third] = &founders;
     let dirs = start_cluster([first, second, third]);
     let spare = start_spare(first);
@@ -250,23 +250,22 @@ fn host_goes_only_while_most_copies_stay() {
 }
 
 #[test]
-fn creator_stays_while_the_other_copies_have_no_check() {
+fn host_with_data_stays_while_the_other_copies_have_no_check() {
     let founders = start_founders();
     let [first, second, third] = &founders;
     let _dirs = create_cluster([first, second, third]);
     let _spare = start_spare(first);
 
-    let refused = run_cli_on(first, "leave --for-good");
-
-    assert!(refused.stderr.contains("--endpoint-check"), "{refused:?}");
+    for agent in [second, first] {
+        let refused = run_cli_on(agent, "leave --for-good");
+        assert!(refused.stderr.contains("--endpoint-check"), "{refused:?}");
+    }
     assert_succeeds(first, "maintenance run --wait 20s -- true");
 }
 
 #[test]
 fn creator_goes_once_the_checks_of_the_other_copies_pass() {
-    let server = TcpListener::bind("127.0.0.1:0").unwrap();
-    let endpoint = format!("--endpoint=data={}", server.local_addr().unwrap());
-    let founders = start_founders_with(&[&endpoint, "--endpoint-check=data=tcp"]);
+    let (founders, _server) = start_checked_founders();
     let [first, second, third] = &founders;
     let _dirs = create_cluster([first, second, third]);
     let _spare = start_spare(first);
@@ -342,7 +341,7 @@ fn move_of_a_seat_runs_the_handler_on_one_host_until_it_succeeds() {
 /// The server exits by itself once it has been started with the successor's ordinal.
 #[test]
 fn exec_restarts_its_server_in_a_turn_when_the_seats_change_its_command() {
-    let founders = start_founders();
+    let (founders, _server) = start_checked_founders();
     let [first, second, third] = &founders;
     let dirs = create_cluster([first, second, third]);
     let spare = start_spare(first);
@@ -795,6 +794,14 @@ fn report_with_an_empty_server_id_is_refused() {
 /// Returns three agents in the order of their seats.
 fn start_founders() -> [AgentProcess; 3] {
     start_founders_with(&[])
+}
+
+/// Their checks pass for as long as the listener exists.
+fn start_checked_founders() -> ([AgentProcess; 3], TcpListener) {
+    let server = TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoint = format!("--endpoint=data={}", server.local_addr().unwrap());
+    let founders = start_founders_with(&[&endpoint, "--endpoint-check=data=tcp"]);
+    (founders, server)
 }
 
 fn start_founders_with(more: &[&str]) -> [AgentProcess; 3] {

@@ -301,8 +301,25 @@ impl Policy<'_> {
         self.is_full(id) && self.bootstrap.claims_data(*id, self.cluster_id)
     }
 
-    /// Returns true if `id` is a live voter whose copy is certain to be complete, and stays.
+    /// Returns true if a check or its server's own report shows that `id` has a complete copy that stays.
     pub(super) fn has_certain_copy(&self, id: &NodeId) -> bool {
+        let is_whole = self.seats.entry_of(*id).is_some_and(|seat| seat.is_whole);
+        let member = self.membership.members.get(id);
+        self.has_staying_copy(id) && (is_whole || member.is_some_and(check_results::has_check))
+    }
+
+    /// Returns true if the missing voter `id` may have the last complete copy of the data. Its disk outlasts the move of
+    /// its seat, so a copy that began with the cluster is enough for that, although its server may have stopped.
+    pub(super) fn may_have_last_copy(&self, id: &NodeId) -> bool {
+        let has_other_copy = |voter: &NodeId| {
+            let has_original = self.has_staying_copy(voter) && self.has_started_cluster(*voter);
+            voter != id && (has_original || self.has_certain_copy(voter))
+        };
+        self.is_full(id) && !self.list.voters.iter().any(has_other_copy)
+    }
+
+    /// Returns true if `id` is a live voter that has reported data, and nothing speaks against relying on that.
+    fn has_staying_copy(&self, id: &NodeId) -> bool {
         let Some(seat) = self.seats.entry_of(*id) else {
             return false;
         };
@@ -312,23 +329,24 @@ impl Policy<'_> {
 
         let notes = Notes::of(member);
         let is_leaving = notes.is_retiring || seat.going == Some(Going::Permanently);
-        let is_complete = if check_results::has_check(member) {
-            !check_results::has_failing_check(member)
-        } else {
-            seat.is_whole
-        };
-
-        self.is_live(id)
-            && self.has_reported_copy(id)
-            && notes.refusal.is_none()
-            && is_complete
-            && !is_leaving
+        let has_fault = notes.refusal.is_some() || check_results::has_failing_check(member);
+        self.is_live(id) && self.has_reported_copy(id) && !is_leaving && !has_fault
     }
 
-    /// Returns true if `id` may have the last complete copy of the data, because no other is certain.
-    pub(super) fn may_have_last_copy(&self, id: &NodeId) -> bool {
-        let mut others = self.list.voters.iter().filter(|voter| *voter != id);
-        self.is_full(id) && !others.any(|voter| self.has_certain_copy(voter))
+    /// Returns true if `id` is the creator, or any founder of a cluster without one, and still has its first ordinal.
+    fn has_started_cluster(&self, id: NodeId) -> bool {
+        let cluster = self.bootstrap.cluster();
+        let first_ordinal = cluster.and_then(|it| it.initial_config.as_ref()?.ordinal(id));
+        let is_same_member = first_ordinal
+            .zip(self.seats.entry_of(id))
+            .is_some_and(|(ordinal, seat)| u32::from(ordinal) == seat.ordinal);
+
+        is_same_member
+            && self
+                .seats
+                .creation
+                .creator
+                .is_none_or(|creator| creator == id)
     }
 
     fn heirs(&self) -> Voters {

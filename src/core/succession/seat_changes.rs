@@ -9,10 +9,7 @@ use super::{
     seats::{Hosts, Seats},
     voter_list::{VoterList, Voters},
 };
-use crate::{
-    bootstrap::{DataLoss, StartHistory},
-    node::NodeId,
-};
+use crate::{bootstrap::DataLoss, node::NodeId};
 
 /// The turn of a change that can wait for the others' news, or for their own ballots.
 pub(super) const LATER_TURN: u32 = 2;
@@ -30,8 +27,6 @@ pub(super) struct Requests {
     pub(super) is_waiting: bool,
     /// True if the server has itself reported that it has its copy.
     pub(super) has_confirmed_copy: bool,
-    /// True if the server was one of those that started the cluster together, without a creator.
-    pub(super) is_initial_member: bool,
 }
 
 impl CreatorFacts<'_> {
@@ -53,12 +48,8 @@ impl CreatorFacts<'_> {
             } else {
                 seat.content.after(self.server)
             };
-            // Data that began with the cluster was never copied. Data that arrives on a volume fills its seat in another way.
-            let is_original = (self.server.was_told_to_create || requests.is_initial_member)
-                && matches!(seat.content, Content::Unknown | Content::Empty);
-            let is_whole = content == Content::Full
-                && (seat.is_whole || is_original || requests.has_confirmed_copy);
-
+            let is_whole =
+                content == Content::Full && (seat.is_whole || requests.has_confirmed_copy);
             if (content, is_whole) != (seat.content, seat.is_whole) {
                 seat.content = content;
                 seat.is_whole = is_whole;
@@ -148,7 +139,6 @@ impl Seating<'_> {
             is_creating: self.intent.is_creating,
             is_waiting: self.intent.waits_until.is_some(),
             has_confirmed_copy: self.intent.has_confirmed_copy,
-            is_initial_member: self.is_initial_member(),
         };
         let turn = self.facts(now).change_own_seat(seats, requests);
 
@@ -160,21 +150,6 @@ impl Seating<'_> {
             }
             Some(_) | None => turn,
         }
-    }
-
-    /// Returns true if the local server was given the decision to bootstrap, and is still the member that it was then.
-    fn is_initial_member(&self) -> bool {
-        let cluster = self.view.cluster;
-        let initial_config = cluster.initial_config.as_ref();
-        let first_ordinal = initial_config.and_then(|config| config.ordinal(self.me));
-        let is_same_member = first_ordinal
-            .zip(self.seats.entry_of(self.me))
-            .is_some_and(|(ordinal, seat)| u32::from(ordinal) == seat.ordinal);
-
-        let history = self.view.bootstrap.start_history(cluster.id);
-        is_same_member
-            && self.seats.creation.creator.is_none()
-            && history.is_some_and(StartHistory::has_given_decision)
     }
 
     /// An order without consent to a loss lapses if another seat may have got data since it was checked.

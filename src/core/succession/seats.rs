@@ -64,7 +64,7 @@ pub(super) struct Seat {
     #[n(6)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) going: Option<Going>,
-    /// True if the data is known to be more than the beginning of a copy. Without this mark, only a check can show that.
+    /// True once the server has itself reported its copy. Without this mark, only a check can show that it is complete.
     #[n(7)]
     #[cbor(default)]
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

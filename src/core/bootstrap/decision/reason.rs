@@ -268,7 +268,8 @@ reasons! {
     /// The local server has data but has not reported which cluster it belongs to.
     ServerHoldsData = "server_holds_data",
         "the server holds data but has not told its agent which cluster the data belongs to",
-        "run `chronik-agent bootstrap adopt` on one of the servers' hosts";
+        "if the cluster is new, empty the server's data directory, in which any file counts as data; otherwise \
+         run `chronik-agent bootstrap adopt` on one of the servers' hosts";
 
     /// This agent knows of the cluster only because other nodes announced it, and none of those nodes is alive to
     /// confirm it.

@@ -56,9 +56,20 @@ fn stopped_joiner_loses_its_seat_only_while_the_creator_has_its_copy() {
     }
 }
 
+/// The creator's server may have stopped long ago.
 #[test]
-fn only_the_creators_copy_is_certain_after_a_rollback_to_0_9_0() {
+fn no_host_goes_permanently_on_the_creators_copy_alone() {
+    let group = copying_group();
+
+    for host in FOUNDERS {
+        assert_eq!(may_go(&group, host), Err(MustStay::CopiesUnchecked));
+    }
+}
+
+#[test]
+fn no_copy_is_certain_after_a_rollback_to_0_9_0_until_its_server_reports_it() {
     let mut group = copying_group();
+    confirm_copy(&mut group, JOINERS[0]);
 
     group.power_off(&FOUNDERS);
     for host in FOUNDERS {
@@ -68,7 +79,9 @@ fn only_the_creators_copy_is_certain_after_a_rollback_to_0_9_0() {
     group.run_for(30 * SECOND);
 
     assert_eq!(may_go(&group, CREATOR), Err(MustStay::CopiesUnchecked));
-    assert_eq!(may_go(&group, JOINERS[0]), Ok(()));
+
+    confirm_copy(&mut group, JOINERS[0]);
+    assert_eq!(may_go(&group, CREATOR), Ok(()));
 }
 
 #[test]
@@ -93,13 +106,7 @@ fn copy_is_no_more_certain_after_its_agent_has_lost_its_state() {
 #[test]
 fn servers_own_report_makes_its_copy_certain_through_restarts() {
     let mut group = copying_group();
-    let identity = identity_of(&mut group, JOINERS[0]);
-    let own_report = SeatReport {
-        is_inferred: false,
-        ..launchers_report(&group, JOINERS[0], identity, Data::Present)
-    };
-    send(&mut group, JOINERS[0], own_report).unwrap();
-    group.run_for(3 * SECOND);
+    confirm_copy(&mut group, JOINERS[0]);
 
     group.power_off(&FOUNDERS);
     for host in FOUNDERS {
@@ -137,6 +144,16 @@ fn join_in_place(group: &mut Group, host: HostIndex) {
 
     let first_file = launchers_report(group, host, identity, Data::Present);
     send(group, host, first_file).unwrap();
+    group.run_for(3 * SECOND);
+}
+
+fn confirm_copy(group: &mut Group, host: HostIndex) {
+    let identity = identity_of(group, host);
+    let own_report = SeatReport {
+        is_inferred: false,
+        ..launchers_report(group, host, identity, Data::Present)
+    };
+    send(group, host, own_report).unwrap();
     group.run_for(3 * SECOND);
 }
 
