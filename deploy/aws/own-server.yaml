@@ -38,6 +38,11 @@ Parameters:
     Description: TCP port on which the server accepts clients, at the instance's private address
     MinValue: 1
     MaxValue: 65535
+  CopyCheck:
+    Type: String
+    Description: Check of ClientPort that passes only while the server has caught up, such as http:/ready; tcp if it opens the port only then
+    AllowedPattern: ^(tcp|https?:/[A-Za-z0-9/._~?&=%-]*)$
+    ConstraintDescription: must be tcp, http:/PATH or https:/PATH
   Image:
     Type: AWS::SSM::Parameter::Value<AWS::EC2::Image::Id>
     Description: SSM parameter that names an Amazon Linux 2023 image
@@ -383,7 +388,7 @@ Resources:
             retry-join = ["provider=aws tag_key=chronik tag_value=${AWS::StackName}"]
             bootstrap-expect = 3
             endpoint = ["client=:${ClientPort}"]
-            endpoint-check = ["client=tcp"]
+            endpoint-check = ["client=${CopyCheck}"]
             require-encryption = true
             metrics = "0.0.0.0:7948"
             aws-lifecycle-hook = "chronik-terminate"
