@@ -46,7 +46,6 @@ impl Machine {
             report,
             identity,
             is_start,
-            is_inferred,
         } = seat_report;
         self.refresh_tracker.mark_outdated();
 
@@ -80,9 +79,6 @@ impl Machine {
             Some(view) => self.voters.succession.check_presented(&view, now)?,
             None if has_data && identity.is_some() => return Err(NoPeers::NoCluster),
             None => {}
-        }
-        if report.has_state && !is_start && !is_inferred {
-            self.voters.succession.confirm_copy();
         }
         if !has_data || !self.bootstrap.is_about_to_create() {
             // Until the caller records this report, the one from before the start would stand for a loss of the data.

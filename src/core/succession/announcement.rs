@@ -27,8 +27,6 @@ const CONTENT_LETTERS: [(Content, &str); 4] = [
 ];
 /// The letter for each mark of a seat.
 const GOING_LETTERS: [(Going, &str); 2] = [(Going::Temporarily, "t"), (Going::Permanently, "p")];
-/// The letter of a seat whose data is whole.
-const WHOLE: &str = "w";
 
 /// What an agent that replaces voters says about itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -103,7 +101,7 @@ fn decode(value: &str) -> Option<(ClusterId, VoterList)> {
     Some((cluster.parse().ok()?, VoterList { index, voters }))
 }
 
-/// Encodes the seats of `list` as `SIZE;HIGHEST_ORDINAL;DERIVED_AT;CHANGES;CREATOR;FLAGS;HOLDER/ORDINAL/IP/CONTENT/FORMER/GOING/WHOLE,…`.
+/// Encodes the seats of `list` as `SIZE;HIGHEST_ORDINAL;DERIVED_AT;CHANGES;CREATOR;FLAGS;HOLDER/ORDINAL/IP/CONTENT/FORMER/GOING,…`.
 /// A voter is named by its position in the list, so that the record still fits into a datagram.
 pub(super) fn encode_seats(seats: &Seats, list: &VoterList) -> String {
     let name = |id: NodeId| match list.voters.iter().position(|voter| *voter == id) {
@@ -151,9 +149,8 @@ fn encode_seat(holder: &str, seat: &Seat) -> String {
         .unwrap_or_default();
     let going = GOING_LETTERS.iter().find(|(it, _)| Some(*it) == seat.going);
     let going = going.map_or("", |(_, letter)| letter);
-    let whole = if seat.is_whole { WHOLE } else { "" };
 
-    let details = format!("/{content}/{former}/{going}/{whole}");
+    let details = format!("/{content}/{former}/{going}");
     format!(
         "{holder}/{}/{ip}{}",
         seat.ordinal,
@@ -220,7 +217,6 @@ fn decode_seat(entry: &str, list: &VoterList) -> Option<Seat> {
         content: content.map_or(Content::Unknown, |(content, _)| *content),
         former,
         going: going.map(|(going, _)| *going),
-        is_whole: parts.next() == Some(WHOLE),
     })
 }
 

@@ -33,7 +33,7 @@ pub enum MustStay {
     #[error("too few other hosts have a complete copy of the data: {0}")]
     CopyNeeded(Incomplete),
     #[error(
-        "this host may have the last complete copy, because the other servers count as full from their first file: \
+        "this host may have the last complete copy, because nothing shows that the other servers have caught up: \
          give their agents an --endpoint-check that passes only once the server has caught up"
     )]
     CopiesUnchecked,
@@ -76,7 +76,7 @@ pub struct Holder {
     /// True if its agent has refused its server's last request because of the data.
     pub is_refused: bool,
     pub has_failing_check: bool,
-    /// True if its copy is known to be complete. One that counts only because it has a first file is not.
+    /// True if a check shows that its copy is complete.
     pub is_certain: bool,
     pub going: Option<Going>,
 }
@@ -211,7 +211,7 @@ mod tests {
     use super::*;
 
     /// The first holder asks. `+` is complete, `e` empty, `d` down, `r` refused, `c` failing its check, `t` in its turn, `l` leaving,
-    /// `u` full without a report of its own, `p` possibly partial, and `_` a vacant seat.
+    /// `u` full without a report of its own, `p` without a check, and `_` a vacant seat.
     #[test]
     fn host_goes_only_while_most_copies_stay_and_no_other_goes() {
         let in_turn = || Incomplete::InTurn("1".to_owned());

@@ -13,8 +13,6 @@ pub struct SeatReport {
     pub identity: Option<DataIdentity>,
     /// True if a launcher is about to start the server.
     pub is_start: bool,
-    /// True if a launcher has inferred the report from a directory, where the first file of a copy counts as data.
-    pub is_inferred: bool,
 }
 
 /// How the caller records a [`SeatReport`] that has been accepted.

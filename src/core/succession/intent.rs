@@ -55,8 +55,6 @@ pub(super) struct ServerIntent {
     pub(super) is_creating: bool,
     /// The ordinal with which a launcher starts the empty server, until that server reports again.
     pub(super) joins_as: Option<u32>,
-    /// True if the server's last report says that it has its copy, and not only a first file.
-    pub(super) has_confirmed_copy: bool,
     /// True if the server's last request was refused because of its directory.
     pub(super) has_other_directory: bool,
     /// When the server first presented its present identity to this run of the agent.

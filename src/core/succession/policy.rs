@@ -301,11 +301,11 @@ impl Policy<'_> {
         self.is_full(id) && self.bootstrap.claims_data(*id, self.cluster_id)
     }
 
-    /// Returns true if a check or its server's own report shows that `id` has a complete copy that stays.
+    /// Returns true if a check shows that `id` has a complete copy that stays. A report does not: a launcher sends it with
+    /// the first file, and it outlasts the server.
     pub(super) fn has_certain_copy(&self, id: &NodeId) -> bool {
-        let is_whole = self.seats.entry_of(*id).is_some_and(|seat| seat.is_whole);
         let member = self.membership.members.get(id);
-        self.has_staying_copy(id) && (is_whole || member.is_some_and(check_results::has_check))
+        self.has_staying_copy(id) && member.is_some_and(check_results::has_check)
     }
 
     /// Returns true if the missing voter `id` may have the last complete copy of the data. Its disk outlasts the move of
@@ -341,12 +341,8 @@ impl Policy<'_> {
             .zip(self.seats.entry_of(id))
             .is_some_and(|(ordinal, seat)| u32::from(ordinal) == seat.ordinal);
 
-        is_same_member
-            && self
-                .seats
-                .creation
-                .creator
-                .is_none_or(|creator| creator == id)
+        let creator = self.seats.creation.creator;
+        is_same_member && creator.is_none_or(|creator| creator == id)
     }
 
     fn heirs(&self) -> Voters {

@@ -25,8 +25,6 @@ pub(super) struct Requests {
     pub(super) is_creating: bool,
     /// True if the server waits for the choice of a creator.
     pub(super) is_waiting: bool,
-    /// True if the server has itself reported that it has its copy.
-    pub(super) has_confirmed_copy: bool,
 }
 
 impl CreatorFacts<'_> {
@@ -48,11 +46,8 @@ impl CreatorFacts<'_> {
             } else {
                 seat.content.after(self.server)
             };
-            let is_whole =
-                content == Content::Full && (seat.is_whole || requests.has_confirmed_copy);
-            if (content, is_whole) != (seat.content, seat.is_whole) {
+            if content != seat.content {
                 seat.content = content;
-                seat.is_whole = is_whole;
                 seat.former.take_if(|_former| content == Content::Full);
                 return 0;
             }
@@ -138,7 +133,6 @@ impl Seating<'_> {
             claim: self.claim(now).ok().flatten(),
             is_creating: self.intent.is_creating,
             is_waiting: self.intent.waits_until.is_some(),
-            has_confirmed_copy: self.intent.has_confirmed_copy,
         };
         let turn = self.facts(now).change_own_seat(seats, requests);
 

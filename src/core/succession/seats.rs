@@ -64,11 +64,6 @@ pub(super) struct Seat {
     #[n(6)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) going: Option<Going>,
-    /// True once the server has itself reported its copy. Without this mark, only a check can show that it is complete.
-    #[n(7)]
-    #[cbor(default)]
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) is_whole: bool,
 }
 
 /// A host without a seat that has the data of the member with this `ordinal`.
@@ -151,7 +146,6 @@ impl Seat {
             content: Content::Unknown,
             former: None,
             going: None,
-            is_whole: false,
         }
     }
 
@@ -180,14 +174,12 @@ impl Seat {
             Content::Unknown | Content::Empty => {}
         }
         self.content = Content::Unknown;
-        self.is_whole = false;
     }
 
     fn receive_data(&mut self, ordinal: u32) {
         self.ordinal = ordinal;
         self.content = Content::Full;
         self.former = None;
-        self.is_whole = false;
     }
 }
 
@@ -347,7 +339,6 @@ impl Seats {
             seat.content = Content::Unknown;
             seat.former = None;
             seat.going = None;
-            seat.is_whole = false;
         }
         seats
     }

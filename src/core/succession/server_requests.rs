@@ -67,12 +67,6 @@ impl Succession {
         self.intent.server.is_creating = false;
         self.intent.server.joins_as = None;
         self.intent.server.has_other_directory = false;
-        self.intent.server.has_confirmed_copy = false;
-    }
-
-    /// Notes that the report that has just been presented comes from a server that has its copy.
-    pub(crate) fn confirm_copy(&mut self) {
-        self.intent.server.has_confirmed_copy = true;
     }
 
     /// Notes that the local server cannot start, because its directory is not the one that had its seat's data.

@@ -159,22 +159,6 @@ impl Simulation {
         }
     }
 
-    /// Leaves a stopped host's seats as an agent of 0.9.0 stores them.
-    pub(crate) fn forget_seat_contents(&mut self, node: HostIndex) {
-        let Some((_, Some(record))) = &mut self.hosts[node].succession else {
-            panic!("host {node} has stored no seats");
-        };
-
-        let mut stored = serde_json::to_value(&*record).unwrap();
-        for seat in stored["seats"]["entries"].as_array_mut().unwrap() {
-            let is_known = |field: &str| ["holder", "ordinal", "ip", "is_vacant"].contains(&field);
-            seat.as_object_mut()
-                .unwrap()
-                .retain(|field, _| is_known(field));
-        }
-        *record = serde_json::from_value(stored).unwrap();
-    }
-
     /// Wipes the disk of a host whose process does not run.
     pub(crate) fn wipe(&mut self, node: HostIndex) {
         assert!(self.hosts[node].process.is_none());

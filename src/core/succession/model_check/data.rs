@@ -393,7 +393,6 @@ impl World {
             claim: self.claim(host),
             is_creating: self.hosts[host].phase == Phase::ToldToCreate,
             is_waiting: facts.server.has_asked,
-            ..Requests::default()
         };
 
         let mut seats = seen.clone();

@@ -233,7 +233,6 @@ pub(super) async fn record_report(
             report: report.clone(),
             identity: origin.identity,
             is_start: request.begun,
-            is_inferred: origin.is_launcher || origin.data_dir.is_some(),
         };
         if seat_requests::check_report(api, seat_report).await? == Some(RecordAs::Report) {
             request.begun = false;

@@ -67,24 +67,6 @@ fn no_host_goes_permanently_on_the_creators_copy_alone() {
 }
 
 #[test]
-fn no_copy_is_certain_after_a_rollback_to_0_9_0_until_its_server_reports_it() {
-    let mut group = copying_group();
-    confirm_copy(&mut group, JOINERS[0]);
-
-    group.power_off(&FOUNDERS);
-    for host in FOUNDERS {
-        group.cluster.world.forget_seat_contents(host);
-        group.power_on(host);
-    }
-    group.run_for(30 * SECOND);
-
-    assert_eq!(may_go(&group, CREATOR), Err(MustStay::CopiesUnchecked));
-
-    confirm_copy(&mut group, JOINERS[0]);
-    assert_eq!(may_go(&group, CREATOR), Ok(()));
-}
-
-#[test]
 fn copy_is_no_more_certain_after_its_agent_has_lost_its_state() {
     for hosts in [&JOINERS[..1], &JOINERS[..]] {
         let mut group = copying_group();
@@ -101,20 +83,6 @@ fn copy_is_no_more_certain_after_its_agent_has_lost_its_state() {
 
         assert_eq!(may_go(&group, CREATOR), Err(MustStay::CopiesUnchecked));
     }
-}
-
-#[test]
-fn servers_own_report_makes_its_copy_certain_through_restarts() {
-    let mut group = copying_group();
-    confirm_copy(&mut group, JOINERS[0]);
-
-    group.power_off(&FOUNDERS);
-    for host in FOUNDERS {
-        group.power_on(host);
-    }
-    group.run_for(30 * SECOND);
-
-    assert_eq!(may_go(&group, CREATOR), Ok(()));
 }
 
 /// Returns a group whose servers launchers have started, and whose joiners have written their first files.
@@ -147,16 +115,6 @@ fn join_in_place(group: &mut Group, host: HostIndex) {
     group.run_for(3 * SECOND);
 }
 
-fn confirm_copy(group: &mut Group, host: HostIndex) {
-    let identity = identity_of(group, host);
-    let own_report = SeatReport {
-        is_inferred: false,
-        ..launchers_report(group, host, identity, Data::Present)
-    };
-    send(group, host, own_report).unwrap();
-    group.run_for(3 * SECOND);
-}
-
 fn send_with_ballot(group: &mut Group, host: HostIndex, report: SeatReport) {
     assert_eq!(send(group, host, report.clone()), Err(NoPeers::Agreeing));
     group.run_for(5 * SECOND);
@@ -175,7 +133,6 @@ fn launchers_report(
         report,
         identity: Some(identity),
         is_start: false,
-        is_inferred: true,
     }
 }
 

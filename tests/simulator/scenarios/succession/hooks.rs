@@ -67,7 +67,7 @@ fn last_certain_copy_stays_while_the_others_have_no_check() {
 
 #[test]
 fn check_catches_a_first_file_that_counts_as_a_copy() {
-    let mutant = Some(Mutant::ForgetsFirstFile);
+    let mutant = Some(Mutant::TrustsUncheckedCopy);
     let loses_data =
         |seed| Refresh::in_place(seed, Recipe::FirstFile, mutant).run() == Err(Violation::NoCopy);
 
@@ -92,14 +92,14 @@ enum Mutant {
     SkipsBallot,
     /// A server reports data before it has copied any.
     TakesAgentForCopy,
-    /// A launcher's report counts like the server's own.
-    ForgetsFirstFile,
+    /// A server without a check counts like one whose check passes.
+    TrustsUncheckedCopy,
 }
 
 /// How the agent learns that a server has its copy.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Recipe {
-    /// The server's script reports it.
+    /// The server's script reports it, and a check of its port passes from the start.
     Report,
     /// A launcher reports the first file of a copy that is written in place.
     FirstFile,
@@ -381,14 +381,14 @@ impl Refresh {
         let reports_early =
             self.recipe != Recipe::Report || self.mutant == Some(Mutant::TakesAgentForCopy);
 
-        if self.recipe == Recipe::FirstFileAndCheck {
-            let result = match host.disk {
-                Disk::Full(_) => "data=passing",
-                Disk::Empty | Disk::Starting(_) | Disk::Copying(..) => "data=failing",
-            };
-            let machine = self.group.cluster.world.machine_mut(index).unwrap();
-            machine.set_tag(ReservedTag::Checks, Some(result), now);
-        }
+        let is_complete = matches!(host.disk, Disk::Full(_));
+        let result = match self.recipe {
+            Recipe::FirstFile if self.mutant != Some(Mutant::TrustsUncheckedCopy) => None,
+            Recipe::FirstFileAndCheck if !is_complete => Some("data=failing"),
+            Recipe::Report | Recipe::FirstFile | Recipe::FirstFileAndCheck => Some("data=passing"),
+        };
+        let machine = self.group.cluster.world.machine_mut(index).unwrap();
+        machine.set_tag(ReservedTag::Checks, result, now);
 
         match host.disk {
             Disk::Empty => {
@@ -430,8 +430,6 @@ impl Refresh {
             report: server_report(&self.group, index, data),
             identity,
             is_start: false,
-            is_inferred: self.recipe != Recipe::Report
-                && self.mutant != Some(Mutant::ForgetsFirstFile),
         };
         send(&mut self.group, index, report).is_ok()
     }
@@ -446,7 +444,6 @@ impl Refresh {
             report: server_report(&self.group, index, Data::Absent),
             identity: Some(identity),
             is_start: true,
-            is_inferred: true,
         };
         send(&mut self.group, index, report)
     }

@@ -347,7 +347,6 @@ fn joiner_that_has_written_nothing_keeps_its_ordinal_while_its_report_is_recorde
         report: server_report(&group, host, Data::Absent),
         identity: None,
         is_start: false,
-        is_inferred: false,
     };
     report.report.unwritten = true;
 
@@ -427,7 +426,6 @@ fn data_of_a_holder_that_seems_alive_takes_no_other_seat() {
         report: server_report(&group, holder, Data::Present),
         identity: None,
         is_start: false,
-        is_inferred: false,
     };
     send(&mut group, newcomer, same_server).unwrap();
     group.run_for(30 * SECOND);
@@ -458,7 +456,6 @@ fn voter_with_a_missing_voters_server_id_counts_once() {
         report: server_report(&group, missing, Data::Present),
         identity: None,
         is_start: false,
-        is_inferred: false,
     };
     send(&mut group, survivor, report).unwrap();
 
@@ -478,7 +475,6 @@ fn join(group: &mut Group, host: HostIndex) -> Result<Peers, NoPeers> {
             ordinal: answer.ordinal,
         }),
         is_start: true,
-        is_inferred: true,
     };
 
     assert_eq!(send(group, host, report.clone()), Err(NoPeers::Agreeing));
@@ -515,7 +511,6 @@ fn ask_once(group: &mut Group, host: HostIndex, earlier: Option<&Peers>) -> Resu
             ordinal: peers.ordinal,
         }),
         is_start: false,
-        is_inferred: false,
     };
     send(group, host, report)?;
 

@@ -514,7 +514,6 @@ impl Run {
                 .map(|place| place.identity)
                 .filter(|_identity| self.recipe != Recipe::Plain),
             is_start: false,
-            is_inferred: self.recipe != Recipe::Plain,
         }
     }
 

@@ -447,7 +447,6 @@ fn moved_data_gets_its_seat_without_another_request() {
         report: old_report,
         identity: None,
         is_start: false,
-        is_inferred: false,
     };
     send(&mut group, new, report).unwrap();
     group.run_for(12 * SECOND);
@@ -613,7 +612,6 @@ pub(super) fn try_report(group: &mut Group, host: HostIndex, data: Data) -> Resu
         report: server_report(group, host, data),
         identity: None,
         is_start: false,
-        is_inferred: false,
     };
     send(group, host, report)
 }
