@@ -2,6 +2,7 @@
 
 use chronik_core::{
     bootstrap::ServerReport,
+    membership::ReservedTag,
     succession::{CreatorRefused, RenewalRefused},
 };
 
@@ -31,12 +32,22 @@ fn stopped_host_loses_its_seat_unless_it_has_the_last_copy() {
             report(&mut group, other, Data::Present);
         }
         let spare = group.launch(1)[0];
+        pass_checks(&mut group);
 
         group.power_off(&[keeper]);
         list_only_running_hosts(&mut group);
         group.run_for(REPLACE_AFTER + 60 * SECOND);
 
         assert_eq!(look(&mut group, spare).is_ok(), has_other_copy);
+    }
+}
+
+/// Gives every running agent an endpoint check that passes.
+fn pass_checks(group: &mut Group) {
+    for &host in &group.cluster.hosts {
+        group.cluster.world.drive_machine(host, |machine, now| {
+            machine.set_tag(ReservedTag::Checks, Some("db=passing"), now)
+        });
     }
 }
 
@@ -237,6 +248,7 @@ fn heir_completes_no_quorum_of_an_outdated_list() {
     let mut group = with_data(default_group(0));
     let answer = look(&mut group, heir).unwrap();
     let spare = group.launch(1)[0];
+    pass_checks(&mut group);
     group.power_off(&[replaced]);
     list_only_running_hosts(&mut group);
     group.run_for(REPLACE_AFTER + 60 * SECOND);
@@ -261,6 +273,7 @@ fn heirs_do_not_renew_their_list_while_a_listed_host_is_silent() {
     let mut group = with_data(default_group(0));
     let answer = look(&mut group, FOUNDERS[0]).unwrap();
     let successors = group.launch(2);
+    pass_checks(&mut group);
     for replaced in &FOUNDERS[..2] {
         group.power_off(&[*replaced]);
         list_only_running_hosts(&mut group);
