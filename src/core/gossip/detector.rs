@@ -889,9 +889,8 @@ impl Detector {
         }
     }
 
-    /// Tells a member that has answered a probe of the confirmed suspicions that outlast the usual timeout, as those of
-    /// flapping members do. It may have missed their rumours, and digests do not tell suspect from alive.
-    /// A member that has had outages of its own also gets those that this node has only heard of.
+    /// Tells a member that has answered a probe of the suspicions that outlast the usual timeout, as those of flapping
+    /// members do. It may have missed their rumours, and digests do not tell suspect from alive.
     pub(super) fn repeat_lasting_suspicions(
         &self,
         to: Peer,
@@ -905,15 +904,11 @@ impl Detector {
                     && self.confirmers(suspicion).len() >= CONFIRMATIONS
             })
         };
-        let was_away = self.is_degraded(to.id, context.now);
-        if self.open_suspicions.is_empty() && !was_away {
-            return;
-        }
 
         let updates: Vec<_> = context
             .members
             .suspects()
-            .filter(|peer| is_confirmed(peer) || (was_away && is_long_suspected(peer, context)))
+            .filter(|peer| is_confirmed(peer) || is_long_suspected(peer, context))
             .filter_map(|peer| context.members.active_state(&peer))
             .take(MAX_REPEATED_SUSPICIONS)
             .collect();
