@@ -132,7 +132,7 @@ impl Deployment {
                 "n{host} says: {}: {:?}",
                 problem.message, problem.advice
             ));
-            // A recovery names its obstacle in the message, and its fix is to correct that.
+            // A recovery or a backup names its obstacle in the message, and its fix is to correct that.
             let stopped = problem
                 .message
                 .split_once("no `exec` on ")
@@ -143,7 +143,8 @@ impl Deployment {
                 .and_then(|(_, it)| it.split_once(" does not respond,"));
             let correction = stopped
                 .map(|name| Task::StartServer.on(name))
-                .or_else(|| silent.map(|(name, _)| Task::StartHost.on(name)));
+                .or_else(|| silent.map(|(name, _)| Task::StartHost.on(name)))
+                .or_else(|| (problem.code == Code::BackupFailed).then_some(Advice::RepairStore));
             for advice in problem.advice.iter().chain(&correction) {
                 if let Some(step) = self.follow(host, &problem.code, advice) {
                     return *self.operator.steps.entry(step).or_default() += 1;
