@@ -165,7 +165,8 @@ pub(crate) fn datagrams(target: AttackTarget, third: SocketAddr, sent: &AtomicU6
                 // Nothing unparks this thread; the pause gives the agents CPU time.
                 thread::park_timeout(Duration::from_millis(1));
             }
-            if target.is_past_deadline() {
+            // The signatures and the introduction can take most of a short attack, which must still send every kind.
+            if target.is_past_deadline() && number >= kinds.len() as u64 {
                 return;
             }
         }
