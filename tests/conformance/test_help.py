@@ -51,7 +51,7 @@ def test_examples_form_and_operate_a_cluster(new_cluster):
     # The tests of Chronik run this block.
     assert shown.take("exec --attest") in documented("docs/servers/chronik.md", "## Bootstrap")
     # test_readme.py runs this block, on agents without --server.
-    assert shown.take("peers") in documented("README.md", "Create your server's data directory")
+    assert shown.take("peers") in documented("README.md", "Create an empty data directory")
     # test_clone.py runs this block.
     assert shown.take("clone") in documented("docs/how-to/runbook.md", "## Make an independent cluster")
     assert first.run(shown.take("members --status")).returncode == 2

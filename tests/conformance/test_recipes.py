@@ -77,7 +77,7 @@ def test_agent_understands_every_call_of_curl(host):
 
 def test_commands_that_wait_may_start_before_the_agent(host):
     host.check("mkdir /var/lib/my-server")
-    host.commands["peers"] = documented("README.md", "Create your server's data directory")
+    host.commands["peers"] = documented("README.md", "Create an empty data directory")
     host.commands["loop"] = documented("docs/how-to/discovery.md", "## Watch for changes")
     host.start("peers", "loop")
     consistently(lambda: all(it.process.poll() is None for it in host.services.values()), 3)
