@@ -272,10 +272,12 @@ def test_tagged_instances(deployment, aws):
     aws.client("ec2").terminate_instances(InstanceIds=[lost.instance_id])
     new = deployment.launch(aws, "deploy/aws/chronik-host.yaml", address=lost.ip, AWS_REGION=REGION)
     new.check(guide("## EC2 instances"))
-    wait_for_status(survivor, f"`chronik-agent (voters replace {lost} [^`]*)`")
-    # The command would wait for the new server, which may hang until `wait_for_voters` restarts it.
-    replace = guide("### Replace an instance").replace("host-3", lost.name).strip()
-    eventually(lambda: f"of {lost}: done" in survivor.run(f"{replace} --timeout 20s").text)
+    # The guide's installation replaces a host by itself, unless that loses the only copy of a partition.
+    if deployment.has_one_copy:
+        wait_for_status(survivor, f"`chronik-agent (voters replace {lost} [^`]*)`")
+        # The command would wait for the new server, which may hang until `wait_for_voters` restarts it.
+        replace = guide("### Replace an instance").replace("host-3", lost.name).strip()
+        eventually(lambda: f"of {lost}: done" in survivor.run(f"{replace} --timeout 20s").text)
     node_ids[new.name] = node_ids.pop(lost.name)
     assert wait_for_voters([(host, agent) for host in (survivor, other, new)], sorted(node_ids)) == node_ids
     # A version that replicates also reassigns its partitions in a replacement, which can cost any message.

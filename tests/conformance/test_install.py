@@ -297,17 +297,23 @@ def test_system_token_is_sent_only_to_the_default_address(new_cluster):
     assert "needs the token" in host.run("chronik-agent config reload --http 127.0.0.1:8000").text
 
 
+def start_standalone_etcd(host):
+    host.commands["standalone"] = "etcd --data-dir /var/lib/etcd/default"
+    host.start("standalone")
+    eventually(lambda: host.check("etcdctl put earlier value"))
+    del host.commands["standalone"]
+
+
 def test_debians_etcd_data_blocks_a_bootstrap_but_not_a_join(new_cluster):
     cluster = new_cluster("etcd")
-    founder, _, _, joiner = (cluster.add_host() for _ in range(4))
-    for host in (founder, joiner):
-        host.commands["standalone"] = "etcd --data-dir /var/lib/etcd/default"
-        host.start("standalone")
-        eventually(lambda host=host: host.check("etcdctl put earlier value"))
-        del host.commands["standalone"]
-    for host in cluster.hosts[:3]:
+    founder, _, _ = (cluster.add_host() for _ in range(3))
+    start_standalone_etcd(founder)
+    for host in cluster.hosts:
         host.start("agent")
     eventually(lambda: {"server_not_started", "local_server"} <= founder.problems().keys())
+    # A seed without an agent would have delayed the bootstrap.
+    joiner = cluster.add_host()
+    start_standalone_etcd(joiner)
     eventually(lambda: "standalone server" in founder.run("chronik-agent status").text)
     for host in (founder, joiner):
         host.kill("standalone")
