@@ -29,7 +29,9 @@ class DefaultAdapter(ChronikAdapter):
 
     def argv(self, node: str, _ip: str, seeds: list[str], data: str) -> list[str]:
         own = [f"--node-name={node}", f"--state-dir={data}"]
-        return [self.bin, f"--retry-join={','.join(seeds)}", "--bootstrap-expect=3", *own]
+        # A host can leave only while another copy passes a check. The gossip port stands in for a server's.
+        check = ["--endpoint=server=:7946", "--endpoint-check=server=tcp"]
+        return [self.bin, f"--retry-join={','.join(seeds)}", "--bootstrap-expect=3", *own, *check]
 
 
 class SeatBench:
@@ -63,11 +65,10 @@ class SeatRun:
         answers = self._answers(founders)
         founded_s = now() - last_start
 
-        # These hosts have no check, so no copy is certain to be complete.
         leaver = next(host for host in founders if not answers[host]["create"])
         time.sleep(SETTLE_S)
         with self.cluster.net.inside(self.cluster.net.ns[leaver]):
-            words = [self.cluster.ad.bin, "leave", "--for-good", "--i-will-lose-data"]
+            words = [self.cluster.ad.bin, "leave", "--for-good"]
             subprocess.run(words, stdout=subprocess.DEVNULL, check=True, timeout=TIMEOUT_S)
 
         started = self._start(REPLACEMENT, [host for host in founders if host != leaver] + [REPLACEMENT])
