@@ -30,7 +30,7 @@ class DefaultAdapter(ChronikAdapter):
     def argv(self, node: str, _ip: str, seeds: list[str], data: str) -> list[str]:
         own = [f"--node-name={node}", f"--state-dir={data}"]
         # A host can leave only while another copy passes a check. The gossip port stands in for a server's.
-        check = ["--endpoint=server=:7946", "--endpoint-check=server=tcp"]
+        check = ["--endpoint=server=:7946", "--endpoint-check=server=tcp copy=true"]
         return [self.bin, f"--retry-join={','.join(seeds)}", "--bootstrap-expect=3", *own, *check]
 
 

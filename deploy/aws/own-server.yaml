@@ -40,9 +40,9 @@ Parameters:
     MaxValue: 65535
   CopyCheck:
     Type: String
-    Description: Check of ClientPort that passes only while the server has caught up, such as http:/ready; tcp if it opens the port only then
-    AllowedPattern: ^(tcp|https?:/[A-Za-z0-9/._~?&=%-]*)$
-    ConstraintDescription: must be tcp, http:/PATH or https:/PATH
+    Description: Check of ClientPort that passes only with a complete copy, such as "http:/ready copy=true" or "tcp copy=/var/lib/server/complete"
+    AllowedPattern: ^(tcp|https?:/[A-Za-z0-9/._~?&=%-]*) copy=(true|/[A-Za-z0-9/._-]+)$
+    ConstraintDescription: must be tcp, http:/PATH or https:/PATH, followed by a space and copy=true or copy=FILE
   Image:
     Type: AWS::SSM::Parameter::Value<AWS::EC2::Image::Id>
     Description: SSM parameter that names an Amazon Linux 2023 image

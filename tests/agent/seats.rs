@@ -92,7 +92,7 @@ fn server_that_has_lost_its_disk_joins_as_a_new_member() {
         (&answer["seat"], &answer["ordinal"], &answer["create"]),
         (&json!(1), &json!(4), &json!(false))
     );
-    wait_for_status(&founders[0], "DEGRADED", "2 of 3 complete");
+    wait_for_status(&founders[0], "DEGRADED", "2 of 3 reported");
     dir.file("data", "");
     wait_until_healthy(&founders[0]);
 }
@@ -116,7 +116,7 @@ fn another_directory_does_not_cost_the_data_its_seat() {
         }
     }
 
-    wait_for_status(&founders[1], "2 of 3 complete", "mount its volume");
+    wait_for_status(&founders[1], "2 of 3 reported", "mount its volume");
 
     assert_eq!(take_seat(&founders[0], dir)["ordinal"], 1);
     wait_until_healthy(&founders[1]);
@@ -124,7 +124,7 @@ fn another_directory_does_not_cost_the_data_its_seat() {
 
 #[test]
 fn refused_request_for_a_turn_leaves_no_mark() {
-    let founders = start_founders();
+    let (founders, _server) = start_checked_founders();
     let [first, second, third] = &founders;
     let _dirs = create_cluster([first, second, third]);
     wait_for_health(first, "caught-up", 200);
@@ -190,7 +190,7 @@ fn process_that_awaits_the_data_keeps_no_descriptor_of_its_caller() {
 
 #[test]
 fn exec_reports_a_joining_server_only_once_it_has_data() {
-    let founders = start_founders();
+    let (founders, _server) = start_checked_founders();
     let [first, _, third] = &founders;
     let [_, _, dir] = &create_cluster(founders.each_ref());
     wipe(dir);
@@ -250,17 +250,44 @@ fn host_goes_only_while_most_copies_stay() {
 }
 
 #[test]
-fn host_with_data_stays_while_the_other_copies_have_no_check() {
-    let founders = start_founders();
+fn host_with_data_stays_while_no_check_shows_a_copy() {
+    let server = TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoint = format!("--endpoint=data={}", server.local_addr().unwrap());
+
+    for flags in [&[][..], &[&endpoint, "--endpoint-check=data=tcp"]] {
+        let founders = start_founders_with(flags);
+        let [first, second, third] = &founders;
+        let _dirs = create_cluster([first, second, third]);
+        let _spare = start_spare(first);
+        wait_for_status(first, "HEALTHY", "3 of 3 reported, 0 checked as complete");
+
+        for agent in [second, first] {
+            for command in ["leave --for-good", "health --for caught-up"] {
+                let refused = run_cli_on(agent, command);
+                assert!(refused.stderr.contains("the option `copy`"), "{refused:?}");
+            }
+        }
+        assert_succeeds(first, "maintenance run --wait 20s -- true");
+    }
+}
+
+#[test]
+fn copy_counts_only_while_its_file_exists() {
+    let server = TcpListener::bind("127.0.0.1:0").unwrap();
+    let markers = TestDir::new();
+    markers.file("complete", "");
+    let marker = markers.0.join("complete");
+    let endpoint = format!("--endpoint=data={}", server.local_addr().unwrap());
+    let check = format!("--endpoint-check=data=tcp copy={}", marker.display());
+    let founders = start_founders_with(&[&endpoint, &check]);
     let [first, second, third] = &founders;
     let _dirs = create_cluster([first, second, third]);
-    let _spare = start_spare(first);
+    wait_for_health(first, "caught-up", 200);
 
-    for agent in [second, first] {
-        let refused = run_cli_on(agent, "leave --for-good");
-        assert!(refused.stderr.contains("--endpoint-check"), "{refused:?}");
-    }
-    assert_succeeds(first, "maintenance run --wait 20s -- true");
+    std::fs::remove_file(marker).unwrap();
+
+    wait_for_status(first, "0 of 3 complete", "no complete copy");
+    assert_ne!(run_cli_on(first, "leave --for-good").code, 0);
 }
 
 #[test]
@@ -276,7 +303,7 @@ fn creator_goes_once_the_checks_of_the_other_copies_pass() {
 
 #[test]
 fn drained_server_keeps_the_turn_until_the_drain_is_cancelled() {
-    let founders = start_founders();
+    let (founders, _server) = start_checked_founders();
     let [first, second, third] = &founders;
     let _dirs = create_cluster([first, second, third]);
     wait_for_health(first, "caught-up", 200);
@@ -705,7 +732,7 @@ fn seat_that_is_inherited_by_a_plain_request_is_no_copy_until_the_server_reports
     );
     assert_eq!(peers_of(&new_agent)["ordinal"], 3);
 
-    wait_for_status(&first, "3 of 3 voters are alive", "2 of 3 complete");
+    wait_for_status(&first, "3 of 3 voters are alive", "2 of 3 reported");
     let refused = run_cli_on(&first, "leave --for-good");
     assert!(
         refused.stderr.contains("has not reported data"),
@@ -713,7 +740,7 @@ fn seat_that_is_inherited_by_a_plain_request_is_no_copy_until_the_server_reports
     );
 
     assert_eq!(new_agent.put("/v1/server", HAS_DATA).status(), 200);
-    wait_for_status(&first, "HEALTHY", "3 of 3 complete");
+    wait_for_status(&first, "HEALTHY", "3 of 3 reported");
 }
 
 #[test]
@@ -800,7 +827,7 @@ fn start_founders() -> [AgentProcess; 3] {
 fn start_checked_founders() -> ([AgentProcess; 3], TcpListener) {
     let server = TcpListener::bind("127.0.0.1:0").unwrap();
     let endpoint = format!("--endpoint=data={}", server.local_addr().unwrap());
-    let founders = start_founders_with(&[&endpoint, "--endpoint-check=data=tcp"]);
+    let founders = start_founders_with(&[&endpoint, "--endpoint-check=data=tcp copy=true"]);
     (founders, server)
 }
 

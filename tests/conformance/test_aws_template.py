@@ -76,7 +76,7 @@ def user_data(server="etcd", **parameters):
     values = {"AWS::Region": REGION, "AWS::StackName": GROUP, "GossipSecret": "secret-arn"}
     values |= {"Compaction": "auto", "ReportUnhealthy": "auto", "AutoRecover": "false", "BackupBucket": BUCKET}
     values |= {"Secrets": "", "Tls": "false", "LoadBalancer.DNSName": BALANCER}
-    values |= {"AdminSecret": "admin-arn", "ClientPort": CLIENT_PORT, "CopyCheck": "tcp"}
+    values |= {"AdminSecret": "admin-arn", "ClientPort": CLIENT_PORT, "CopyCheck": "tcp copy=true"}
     values |= {"RestoreFrom": "", "AutoDefrag": "auto"} | parameters
     data = resources(server)["LaunchTemplate"]["Properties"]["LaunchTemplateData"]
     script = data["UserData"]["Fn::Base64"]["Fn::Sub"]
@@ -237,7 +237,7 @@ def test_user_data_installs_a_valid_configuration(new_cluster):
 
 SETTINGS = {
     "chronik": {"server": "chronik", "server-secret-file": "env:CHRONIK_ADMIN_API_KEY", "auto-replace": True},
-    "own": {"endpoint": [f"client=:{CLIENT_PORT}"], "endpoint-check": ["client=tcp"]},
+    "own": {"endpoint": [f"client=:{CLIENT_PORT}"], "endpoint-check": ["client=tcp copy=true"]},
 }
 
 

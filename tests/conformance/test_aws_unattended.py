@@ -168,7 +168,8 @@ def nomad_parameters(cluster):
     program = shutil.which("nomad", path=":".join(map(str, cluster.version.path)))
     files = {name: (REPO / "examples/nomad" / name).read_text() for name in ("start", "nomad.hcl")}
     files["nomad"] = f'#!/bin/sh\nexec {program} "$@"\n'
-    return tarballs(cluster) | flat_tarball(cluster, "Server", files) | {"ClientPort": str(nomad.PORT)}
+    server = {"ClientPort": str(nomad.PORT), "CopyCheck": "tcp copy=/var/lib/server/voter"}
+    return tarballs(cluster) | flat_tarball(cluster, "Server", files) | server
 
 
 @pytest.fixture

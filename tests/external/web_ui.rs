@@ -100,7 +100,11 @@ fn web_ui_says_when_its_data_is_outdated() {
 fn web_ui_shows_the_seats_their_copies_and_the_waiting_host() {
     let server = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let endpoint = format!("--endpoint=db={}", server.local_addr().unwrap());
-    let [a, b, c] = start_trio(&["--profile=local", &endpoint, "--endpoint-check=db=tcp"]);
+    let [a, b, c] = start_trio(&[
+        "--profile=local",
+        &endpoint,
+        "--endpoint-check=db=tcp copy=true",
+    ]);
     wait_until(&a, "/v1/status", |status| status["health"] == "healthy");
 
     let seed = a.get("/v1/self").json()["addr"]

@@ -14,6 +14,8 @@ use crate::{
 const DRAINING: &str = "draining";
 /// The entry that stands for the whole host, which may have no endpoint.
 const HOST_DRAINING: &str = "chronik.host=draining";
+/// The entry that is present while the checks with the option `copy` pass. Release 0.9.0 skips an entry without a state.
+const COMPLETE_COPY: &str = "copy";
 
 /// The result of an endpoint's health check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -32,13 +34,21 @@ pub type CheckResults = BTreeMap<EndpointName, CheckState>;
 /// Returns the value of [`ReservedTag::Checks`], such as `api=passing,kafka=failing`.
 ///
 /// A drain adds an entry for each of the `endpoints`, which replaces the check's result in release 0.6.0.
-pub fn encode(results: &CheckResults, endpoints: &Endpoints, is_draining: bool) -> Option<String> {
+pub fn encode(
+    results: &CheckResults,
+    shows_copy: bool,
+    endpoints: &Endpoints,
+    is_draining: bool,
+) -> Option<String> {
     let entry = |(endpoint, state): (&EndpointName, &CheckState)| match state {
         CheckState::Passing => format!("{endpoint}=passing"),
         CheckState::Failing => format!("{endpoint}=failing"),
     };
     let mut entries: Vec<_> = results.iter().map(entry).collect();
 
+    if shows_copy {
+        entries.push(COMPLETE_COPY.to_owned());
+    }
     if is_draining {
         entries.extend(endpoints.keys().map(|name| format!("{name}={DRAINING}")));
         entries.push(HOST_DRAINING.to_owned());
@@ -49,8 +59,17 @@ pub fn encode(results: &CheckResults, endpoints: &Endpoints, is_draining: bool) 
 
 /// Returns true if `member` is drained, so that no list for clients may have it.
 pub fn is_draining(member: &Member) -> bool {
+    has_entry(member, HOST_DRAINING)
+}
+
+/// Returns true if `member` has a check that its operator has declared to show a complete copy, and that passes.
+pub fn shows_copy(member: &Member) -> bool {
+    has_entry(member, COMPLETE_COPY)
+}
+
+fn has_entry(member: &Member, wanted: &str) -> bool {
     let announced = ReservedTag::Checks.of(&member.tags).unwrap_or_default();
-    announced.split(',').any(|entry| entry == HOST_DRAINING)
+    announced.split(',').any(|entry| entry == wanted)
 }
 
 /// Returns the results that `member` announces. A drain does not change them.
@@ -83,11 +102,6 @@ pub fn usable_endpoints(member: &Member) -> Endpoints {
     endpoints
 }
 
-/// Returns true if the member announces the result of any check.
-pub fn has_check(member: &Member) -> bool {
-    !results_of(member).is_empty()
-}
-
 /// Returns true if the member announces that a check of one of its endpoints fails.
 pub fn has_failing_check(member: &Member) -> bool {
     results_of(member)
@@ -107,7 +121,7 @@ mod tests {
         let endpoints = Endpoints::from([(web, "10.0.0.1:80".to_owned())]);
         let is_draining = true;
 
-        let announced = encode(&results, &endpoints, is_draining).unwrap();
+        let announced = encode(&results, false, &endpoints, is_draining).unwrap();
 
         let check_result = "web=passing";
         let endpoint_drain = "web=draining";

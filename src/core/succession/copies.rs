@@ -34,7 +34,7 @@ pub enum MustStay {
     CopyNeeded(Incomplete),
     #[error(
         "this host may have the last complete copy, because nothing shows that the other servers have caught up: \
-         give their agents an --endpoint-check that passes only once the server has caught up"
+         give their agents an --endpoint-check with the option `copy`, as own-server.md describes"
     )]
     CopiesUnchecked,
     #[error("one host goes at a time, and {0}")]
@@ -76,7 +76,7 @@ pub struct Holder {
     /// True if its agent has refused its server's last request because of the data.
     pub is_refused: bool,
     pub has_failing_check: bool,
-    /// True if a check shows that its copy is complete.
+    /// True if a check with the option `copy` shows that its copy is complete.
     pub is_certain: bool,
     pub going: Option<Going>,
 }

@@ -301,11 +301,11 @@ impl Policy<'_> {
         self.is_full(id) && self.bootstrap.claims_data(*id, self.cluster_id)
     }
 
-    /// Returns true if a check shows that `id` has a complete copy that stays. A report does not: a launcher sends it with
-    /// the first file, and it outlasts the server.
+    /// Returns true if a check with the option `copy` shows that `id` has a complete copy that stays. Another check may pass
+    /// during a copy. A report comes with the first file, and outlasts the server.
     pub(super) fn has_certain_copy(&self, id: &NodeId) -> bool {
         let member = self.membership.members.get(id);
-        self.has_staying_copy(id) && member.is_some_and(check_results::has_check)
+        self.has_staying_copy(id) && member.is_some_and(check_results::shows_copy)
     }
 
     /// Returns true if the missing voter `id` may have the last complete copy of the data. Its disk outlasts the move of

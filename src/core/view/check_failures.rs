@@ -28,18 +28,21 @@ pub enum FailureKind {
     /// The connection was closed, or the response is not HTTP.
     BadResponse,
     Status(u16),
+    /// The file of the option `copy` does not exist, or cannot be seen.
+    NoCopy,
 }
 
 /// The kinds of a member's failures, by endpoint.
 pub type CheckFailures = BTreeMap<EndpointName, FailureKind>;
 
 impl FailureKind {
-    const WITHOUT_STATUS: [Self; 5] = [
+    const WITHOUT_STATUS: [Self; 6] = [
         Self::Refused,
         Self::Unreachable,
         Self::Timeout,
         Self::Tls,
         Self::BadResponse,
+        Self::NoCopy,
     ];
 
     fn encode(self) -> String {
@@ -50,6 +53,7 @@ impl FailureKind {
             Self::Tls => "tls".to_owned(),
             Self::BadResponse => "response".to_owned(),
             Self::Status(status) => status.to_string(),
+            Self::NoCopy => "copy".to_owned(),
         }
     }
 
@@ -72,6 +76,7 @@ impl fmt::Display for FailureKind {
             Self::Tls => f.write_str("TLS error"),
             Self::BadResponse => f.write_str("no HTTP response"),
             Self::Status(status) => write!(f, "status {status}"),
+            Self::NoCopy => f.write_str("no complete copy"),
         }
     }
 }

@@ -12,6 +12,9 @@ use super::{
     voters::Voters,
 };
 
+const UNCHECKED_COPIES: &str = "nothing shows that every server has caught up: give each agent an --endpoint-check with \
+     the option `copy`, as own-server.md describes";
+
 /// A condition on the local server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HealthCheck {
@@ -268,6 +271,9 @@ fn driverless_problems(status: &ClusterStatus, what: HealthCheck) -> Vec<String>
     }
     if !what.is_readiness() {
         gaps.extend(&copies.gap);
+    }
+    if gaps.is_empty() && what == HealthCheck::CaughtUp && copies.has_unchecked() {
+        return vec![UNCHECKED_COPIES.to_owned()];
     }
     gaps.into_iter()
         .map(|gap| shown(gap).into_owned())

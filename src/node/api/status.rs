@@ -66,6 +66,8 @@ pub struct SeatCopies {
     pub has_data: bool,
     /// The number of live holders that have data, and whose endpoint checks pass.
     pub complete: usize,
+    /// The number of those that an endpoint check with the option `copy` confirms. The others may still be copying.
+    pub checked: usize,
     /// The number of seats.
     pub wanted: usize,
     /// Why the responding agent's seat is no complete copy; null if it is one, or if that agent has no seat.
@@ -75,11 +77,17 @@ pub struct SeatCopies {
 }
 
 impl SeatCopies {
+    /// Returns true if a copy counts although nothing shows that it is complete.
+    pub fn has_unchecked(&self) -> bool {
+        self.checked < self.complete
+    }
+
     pub(crate) fn of(copies: &Copies, me: NodeId) -> Self {
         let local_gap = copies.holder(me).and_then(Holder::fault);
         Self {
             has_data: copies.has_data,
             complete: copies.complete().count(),
+            checked: copies.complete().filter(|holder| holder.is_certain).count(),
             wanted: copies.wanted,
             local_gap: local_gap.map(|gap| gap.to_string()),
             gap: copies.gap(me).map(|gap| gap.to_string()),

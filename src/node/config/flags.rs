@@ -140,7 +140,7 @@ pub const FLAGS: &[Flag] = &[
         arity: FlagArity::Pairs("NAME=tcp|http[s]:/PATH", Comma),
         help: "Check that endpoint every two seconds, and leave it out of DNS answers while it fails. Options follow \
                after spaces: port=PORT, address=HOST:PORT (a local one, which is not announced), timeout=DURATION, \
-               server_name=NAME, announce=true|false, and ca_file=FILE, \
+               server_name=NAME, announce=true|false, copy=true|FILE (it shows a complete copy of the data), and ca_file=FILE, \
                without which HTTPS verifies no certificate. Repeatable",
         default: None,
         set: |flags, given| {

@@ -32,6 +32,17 @@ pub struct EndpointCheck {
     pub(crate) local_address: Option<String>,
     pub(crate) timeout: Duration,
     pub(crate) disclosure: Disclosure,
+    /// `None` unless the check also shows that the server has a complete copy of its data.
+    pub(crate) copy: Option<CopyEvidence>,
+}
+
+/// What shows a complete copy, as set by the option `copy`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum CopyEvidence {
+    /// The endpoint passes its check only with one.
+    Response,
+    /// The check also needs this file, which exists only with one.
+    File(PathBuf),
 }
 
 /// The request of an HTTP or HTTPS check.
@@ -69,6 +80,7 @@ impl FromStr for EndpointCheck {
             local_address: None,
             timeout: DEFAULT_TIMEOUT,
             disclosure: Disclosure::CommonPath,
+            copy: None,
         };
 
         let mut given = BTreeSet::new();
@@ -101,6 +113,7 @@ impl EndpointCheck {
             }
             "timeout" => self.timeout = parse_timeout(value)?,
             "announce" => self.disclosure = parse_disclosure(value, self.http.as_ref())?,
+            "copy" => self.copy = parse_copy_evidence(value)?,
             "server_name" => {
                 let http = self
                     .http
@@ -120,7 +133,8 @@ impl EndpointCheck {
             }
             _ => {
                 let fix = "the options are port=PORT, address=HOST:PORT, timeout=DURATION, \
-                           server_name=NAME, ca_file=FILE and announce=true|false; in a path, write a space as %20";
+                           server_name=NAME, ca_file=FILE, copy=true|FILE and announce=true|false; \
+                           in a path, write a space as %20";
                 return Err(fix.to_owned());
             }
         }
@@ -175,6 +189,18 @@ fn parse_disclosure(text: &str, http: Option<&CheckRequest>) -> Result<Disclosur
     }
 }
 
+fn parse_copy_evidence(text: &str) -> Result<Option<CopyEvidence>, String> {
+    match text {
+        "false" => Ok(None),
+        "true" => Ok(Some(CopyEvidence::Response)),
+        _ if text.starts_with('/') => Ok(Some(CopyEvidence::File(text.into()))),
+        _ => Err(
+            "write copy=true, or the absolute path of a file that exists only with a complete copy"
+                .to_owned(),
+        ),
+    }
+}
+
 /// Parses the optional `:/PATH` after a scheme.
 fn parse_path(text: &str) -> Result<String, String> {
     if text.is_empty() {
@@ -222,6 +248,11 @@ impl fmt::Display for EndpointCheck {
         if self.timeout != DEFAULT_TIMEOUT {
             write!(f, " timeout={:?}", self.timeout)?;
         }
+        match &self.copy {
+            None => {}
+            Some(CopyEvidence::Response) => f.write_str(" copy=true")?,
+            Some(CopyEvidence::File(file)) => write!(f, " copy={}", file.display())?,
+        }
         match self.disclosure {
             Disclosure::Nothing => f.write_str(" announce=false"),
             Disclosure::CommonPath => Ok(()),
@@ -257,6 +288,9 @@ mod tests {
             ),
             ("a=tcp timeout=1.5s", "a=tcp timeout=1.5s"),
             ("a=tcp address=[::1]:80", "a=tcp address=[::1]:80"),
+            ("a=tcp copy=true", "a=tcp copy=true"),
+            ("a=tcp copy=false", "a=tcp"),
+            ("a=tcp copy=/data/complete", "a=tcp copy=/data/complete"),
             ("a=http", "a=http:/"),
             (
                 "a=http announce=false server_name=web",
@@ -295,6 +329,8 @@ mod tests {
             ("a=tcp timeout=0s", "too short a timeout"),
             ("a=tcp timeout=31s", "too long a timeout"),
             ("a=http announce", "no value"),
+            ("a=tcp copy", "no value"),
+            ("a=tcp copy=complete", "a relative file"),
             ("a=http:/é announce=true", "a path that peers would reject"),
             (
                 &format!("a=http:/{} announce=true", "x".repeat(MAX_PATH_LEN)),

@@ -19,6 +19,8 @@ pub(crate) struct OwnChecks {
     checks: Vec<Arc<EndpointCheck>>,
     results: CheckResults,
     failures: CheckFailures,
+    /// The checks whose own last result is a success. After a reload, `results` may still have that of a replaced one.
+    passed: Vec<Arc<EndpointCheck>>,
     /// The first results at the addresses that a reload is about to announce.
     staged: CheckResults,
 }
@@ -33,6 +35,7 @@ impl OwnChecks {
             checks: checks.iter().cloned().map(Arc::new).collect(),
             results: results.collect(),
             failures: CheckFailures::new(),
+            passed: Vec::new(),
             staged: CheckResults::new(),
         }
     }
@@ -54,6 +57,17 @@ impl OwnChecks {
             }
         }
         results
+    }
+
+    /// Returns true if there are checks with the option `copy`, and all of them pass.
+    pub(crate) fn shows_copy(&self) -> bool {
+        let mut declared = self
+            .checks
+            .iter()
+            .filter(|check| check.copy.is_some())
+            .peekable();
+        let has_passed = |check| self.passed.iter().any(|passed| Arc::ptr_eq(passed, check));
+        declared.peek().is_some() && declared.all(has_passed)
     }
 
     pub(crate) fn failures(&self) -> &CheckFailures {
@@ -78,6 +92,10 @@ impl OwnChecks {
         }
 
         let endpoint = &check.endpoint;
+        let showed_copy = self.shows_copy();
+        self.passed.retain(|passed| passed.endpoint != *endpoint);
+        self.passed.extend(result.is_ok().then(|| check.clone()));
+
         let (state, failure_before) = match result {
             Ok(()) => (CheckState::Passing, self.failures.remove(endpoint)),
             Err(kind) => (
@@ -86,7 +104,9 @@ impl OwnChecks {
             ),
         };
         let state_before = self.results.insert(endpoint.clone(), state);
-        state_before != Some(state) || failure_before != result.err()
+        state_before != Some(state)
+            || failure_before != result.err()
+            || showed_copy != self.shows_copy()
     }
 
     pub(crate) fn stage(&mut self, at_new_addresses: CheckResults) {
@@ -116,6 +136,7 @@ impl OwnChecks {
             .retain(|endpoint, _| checks.iter().any(|check| check.endpoint == *endpoint));
         self.failures
             .retain(|endpoint, _| self.results.contains_key(endpoint));
+        self.passed.retain(|check| self.checks.contains(check));
     }
 }
 
@@ -177,6 +198,22 @@ mod tests {
         own.record(&check, Err(FailureKind::Refused));
         own.commit(&[]);
         assert!(own.failures().is_empty());
+    }
+
+    #[test]
+    fn copy_is_shown_only_while_the_declared_check_itself_passes() {
+        let (mut own, _) = passing_web();
+        assert!(!own.shows_copy());
+
+        own.commit(&["web=http:/ready copy=true".parse().unwrap()]);
+        assert!(!own.shows_copy());
+
+        let declared = own.checks()[0].clone();
+        assert!(own.record(&declared, Ok(())));
+        assert!(own.shows_copy());
+
+        own.record(&declared, Err(FailureKind::Status(503)));
+        assert!(!own.shows_copy());
     }
 
     fn passing_web() -> (OwnChecks, Arc<EndpointCheck>) {

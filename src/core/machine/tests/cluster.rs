@@ -273,7 +273,7 @@ impl Agents {
         machine.start_succession(self.participation, stored, seed, self.now);
         machine.set_replace_after(Some(Duration::from_secs(3600)));
         machine.set_seeds([1, 2, 3].map(addr), self.now);
-        machine.set_tag(ReservedTag::Checks, Some("db=passing"), self.now);
+        machine.set_tag(ReservedTag::Checks, Some("db=passing,copy"), self.now);
         if self.is_in_cloud {
             let instance = format!("aws:i-{host}");
             machine.set_tag(ReservedTag::Instance, Some(&instance), self.now);

@@ -1,6 +1,6 @@
 //! Runs the checks of `--endpoint-check`, and passes their results to the event loop.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{io, path::Path, sync::Arc, time::Duration};
 
 use chronik_core::{
     membership::{
@@ -19,10 +19,14 @@ use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpStream,
+    task::spawn_blocking,
     time::{sleep_until, timeout},
 };
 
-use crate::{handle::Handle, services::check_definition::EndpointCheck};
+use crate::{
+    handle::Handle,
+    services::check_definition::{CopyEvidence, EndpointCheck},
+};
 
 /// The longest time for which a start waits for a check, whatever its timeout. The others then take the agent for frozen.
 const START_WAIT: Duration = Duration::from_secs(5);
@@ -105,7 +109,7 @@ pub(crate) async fn reload(
 
 /// Adds a drain to the metadata with which the agent starts.
 pub(crate) fn mark_draining(metadata: &mut Metadata) {
-    let announced = check_results::encode(&CheckResults::new(), &metadata.endpoints, true);
+    let announced = check_results::encode(&CheckResults::new(), false, &metadata.endpoints, true);
     ReservedTag::Checks.write(&mut metadata.tags, announced.as_deref());
 }
 
@@ -215,12 +219,32 @@ async fn probe(check: &EndpointCheck, endpoints: &Endpoints) -> Result<(), Failu
     };
     let address = check.local_address.as_ref().unwrap_or(&published);
 
-    let probing = Box::pin(probe_address(check, address, host, &published));
+    let probing = Box::pin(async {
+        probe_address(check, address, host, &published).await?;
+        match &check.copy {
+            Some(CopyEvidence::File(file)) => probe_file(file).await,
+            Some(CopyEvidence::Response) | None => Ok(()),
+        }
+    });
     let result = timeout(check.timeout, probing).await.unwrap_or_else(|_| {
         let detail = format!("no response within {:?}", check.timeout);
         Err(Failure::new(FailureKind::Timeout, detail))
     });
     result.map_err(|Failure { kind, detail }| Failure::new(kind, format!("{address}: {detail}")))
+}
+
+/// Fails unless `file` is a regular file. A directory would also exist during a copy.
+async fn probe_file(file: &Path) -> Result<(), Failure> {
+    let path = file.to_owned();
+    let found = spawn_blocking(move || path.metadata()).await;
+
+    let problem = match found.map_err(io::Error::other).flatten() {
+        Ok(metadata) if metadata.is_file() => return Ok(()),
+        Ok(_) => "it is not a regular file".to_owned(),
+        Err(error) => error.to_string(),
+    };
+    let detail = format!("{} shows no complete copy: {problem}", file.display());
+    Err(Failure::new(FailureKind::NoCopy, detail))
 }
 
 /// Connects to `address`, and asks for the `published` one, as a client would.

@@ -105,15 +105,20 @@ fn set_tags(
 ) {
     let detach = *channels.detach.borrow();
     let turn = *channels.seat_turn.borrow();
-    let (results, announced) = {
+    let (results, shows_copy, announced) = {
         let own_checks = channels.endpoint_checks.borrow();
-        (own_checks.results(), own_checks.announced())
+        (
+            own_checks.results(),
+            own_checks.shows_copy(),
+            own_checks.announced(),
+        )
     };
     let check_specs = announced_check::encode(&announced);
     // On another host, the present address may be that of an unrelated container.
     let is_withdrawn = *channels.is_draining.borrow() || turn.is_draining || is_address_pending;
     let checks = check_results::encode(
         &results,
+        shows_copy,
         &machine.gossip().own_metadata().endpoints,
         is_withdrawn,
     );

@@ -283,10 +283,13 @@ fn overview_rows(status: &ClusterStatus) -> Vec<(&'static str, String)> {
         rows.push(("Voters", voters.to_owned()));
     }
     if let Some(copies) = status.copies.as_ref().filter(|copies| copies.has_data) {
-        rows.push((
-            "Copies",
-            format!("{} of {} complete", copies.complete, copies.wanted),
-        ));
+        let count = format!("{} of {}", copies.complete, copies.wanted);
+        let text = if copies.has_unchecked() {
+            format!("{count} reported, {} checked as complete", copies.checked)
+        } else {
+            format!("{count} complete")
+        };
+        rows.push(("Copies", text));
     }
     if let Some(backups) = &status.backup {
         rows.push(("Backup", backup(backups)));

@@ -46,7 +46,7 @@ fn stopped_host_loses_its_seat_unless_it_has_the_last_copy() {
 fn pass_checks(group: &mut Group) {
     for &host in &group.cluster.hosts {
         group.cluster.world.drive_machine(host, |machine, now| {
-            machine.set_tag(ReservedTag::Checks, Some("db=passing"), now)
+            machine.set_tag(ReservedTag::Checks, Some("db=passing,copy"), now)
         });
     }
 }

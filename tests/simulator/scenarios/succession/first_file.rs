@@ -20,11 +20,12 @@ const CREATOR: HostIndex = FOUNDERS[0];
 const JOINERS: [HostIndex; 2] = [FOUNDERS[1], FOUNDERS[2]];
 
 #[test]
-fn stopped_creator_loses_its_seat_only_if_a_check_of_another_copy_passes() {
+fn stopped_creator_loses_its_seat_only_if_a_declared_check_of_another_copy_passes() {
     for (check, loses_seat) in [
         (None, false),
         (Some("db=failing"), false),
-        (Some("db=passing"), true),
+        (Some("db=passing"), false),
+        (Some("db=passing,copy"), true),
     ] {
         let mut group = copying_group();
         let world = &mut group.cluster.world;

@@ -52,7 +52,7 @@ fn refresh_of_a_server_that_copies_in_place_ends_if_it_has_a_check() {
 }
 
 #[test]
-fn last_certain_copy_stays_while_the_others_have_no_check() {
+fn last_certain_copy_stays_while_the_others_have_only_a_plain_check() {
     for seed in seed_count::selected("REFRESH_SEEDS", 6) {
         let mut refresh = Refresh::in_place(seed, Recipe::FirstFile, None);
 
@@ -67,7 +67,7 @@ fn last_certain_copy_stays_while_the_others_have_no_check() {
 
 #[test]
 fn check_catches_a_first_file_that_counts_as_a_copy() {
-    let mutant = Some(Mutant::TrustsUncheckedCopy);
+    let mutant = Some(Mutant::TrustsAnyCheck);
     let loses_data =
         |seed| Refresh::in_place(seed, Recipe::FirstFile, mutant).run() == Err(Violation::NoCopy);
 
@@ -92,8 +92,8 @@ enum Mutant {
     SkipsBallot,
     /// A server reports data before it has copied any.
     TakesAgentForCopy,
-    /// A server without a check counts like one whose check passes.
-    TrustsUncheckedCopy,
+    /// Any check that passes counts as one with the option `copy`.
+    TrustsAnyCheck,
 }
 
 /// How the agent learns that a server has its copy.
@@ -101,9 +101,9 @@ enum Mutant {
 enum Recipe {
     /// The server's script reports it, and a check of its port passes from the start.
     Report,
-    /// A launcher reports the first file of a copy that is written in place.
+    /// A launcher reports the first file of a copy that is written in place. A plain check of the port passes throughout.
     FirstFile,
-    /// The same, and an endpoint check fails until the copy is complete.
+    /// The same, but the check has the option `copy`, and fails until the copy is complete.
     FirstFileAndCheck,
 }
 
@@ -383,12 +383,12 @@ impl Refresh {
 
         let is_complete = matches!(host.disk, Disk::Full(_));
         let result = match self.recipe {
-            Recipe::FirstFile if self.mutant != Some(Mutant::TrustsUncheckedCopy) => None,
-            Recipe::FirstFileAndCheck if !is_complete => Some("data=failing"),
-            Recipe::Report | Recipe::FirstFile | Recipe::FirstFileAndCheck => Some("data=passing"),
+            Recipe::FirstFile if self.mutant != Some(Mutant::TrustsAnyCheck) => "data=passing",
+            Recipe::FirstFileAndCheck if !is_complete => "data=failing",
+            Recipe::Report | Recipe::FirstFile | Recipe::FirstFileAndCheck => "data=passing,copy",
         };
         let machine = self.group.cluster.world.machine_mut(index).unwrap();
-        machine.set_tag(ReservedTag::Checks, result, now);
+        machine.set_tag(ReservedTag::Checks, Some(result), now);
 
         match host.disk {
             Disk::Empty => {

@@ -10,19 +10,25 @@ function showSeats({ status, hosts, seats, domain }) {
 
   byId("seats-section").hidden = places.length === 0;
   setText(byId("seats-title"), hasSeats ? "Seats" : "Voters");
-  setText(byId("copies"), copies ? `Copies: ${copies.complete} of ${copies.wanted} complete` : "");
+  setText(byId("copies"), copies ? copiesSummary(copies) : "");
 
   const line = place => {
     const holder = hosts.find(host => keyOfHost(host) === keyOfHost(place));
-    return seatLine(place, holder, copies !== null, domain);
+    return seatLine(place, holder, copies, domain);
   };
   update(byId("seats"), places.map(line));
   update(byId("waiting"), waitingHosts(hosts.filter(host => host.waiting), domain));
 }
 
+function copiesSummary({ complete, checked, wanted }) {
+  const state = checked < complete ? `reported, ${checked} checked as complete` : "complete";
+  return `Copies: ${complete} of ${wanted} ${state}`;
+}
+
 // A voter that a server lists has no `seat`, and a seat may lack a number or a holder.
-function seatLine({ seat, name, health, gap }, holder, hasData, domain) {
-  const words = holder ? [hostSummary(holder), holder.role === "leader" && "leader", hasData && (gap ?? "complete copy")] : [gap];
+function seatLine({ seat, name, health, gap }, holder, copies, domain) {
+  const copy = copies && (gap ?? (copies.checked < copies.complete ? "has data" : "complete copy"));
+  const words = holder ? [hostSummary(holder), holder.role === "leader" && "leader", copy] : [gap];
   const label = holder ? hostButton(holder, withoutDomain(holder.name, domain)) : element("strong", {}, name ?? "–");
 
   return element("li", {},
