@@ -214,6 +214,28 @@ fn leave_spreads_immediately_and_is_not_a_failure() {
 }
 
 #[test]
+fn leave_before_the_reply_to_a_join_is_not_a_failure() {
+    for seed in 0..seed_count::scaled(20) {
+        let mut world = Simulation::new(seed);
+        let nodes = world.add_hosts(2, "chronik");
+        let (first, joiner) = (nodes[0], nodes[1]);
+        world.set_seeds(first, Vec::new());
+        world.set_seeds(joiner, vec![Simulation::addr_of(first)]);
+        world.start_all(&nodes);
+        while world.status(first, joiner).is_none() {
+            world.run_for(Duration::from_micros(20));
+        }
+        assert_eq!(world.status(joiner, first), None, "seed {seed}");
+
+        world.leave(joiner);
+        world.run_for(10 * SECOND);
+
+        assert_eq!(world.status(first, joiner), Some(Left), "seed {seed}");
+        assert_eq!(world.history.failures().next(), None, "seed {seed}");
+    }
+}
+
+#[test]
 fn two_nodes_reconnect_after_one_hour_partition() {
     for seed in 0..10 {
         let (mut world, nodes) = cluster(seed, 2);

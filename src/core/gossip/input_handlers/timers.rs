@@ -285,7 +285,8 @@ impl Gossip {
             .swim
             .broadcast(&Rumour::Left(leave_message.into()).encode());
 
-        let mut out = Vec::new();
+        // These nodes are no members here yet, but may list this one.
+        let mut out = vec![Action::SendLeave(self.parts.link.unanswered_joins())];
         let context = gossip_context!(self.parts, now);
         leave::send_directly(&context, self.parts.timers.rng(), &mut out);
         leave::hand_over(&context, self.parts.timers.rng(), &mut out);

@@ -554,6 +554,19 @@ impl Link {
         self.exchanges.insert(dial.exchange, pending);
     }
 
+    /// Returns the nodes that may have this node's state from a join, although their reply has not arrived.
+    pub(crate) fn unanswered_joins(&self) -> Vec<SocketAddr> {
+        let has_sent_state = |exchange: &&PendingExchange| {
+            matches!(
+                exchange.purpose,
+                DialPurpose::JoinRound | DialPurpose::OperatorJoin(_)
+            ) && matches!(exchange.recipient, Recipient::Identified(_))
+                && exchange.content.is_none()
+        };
+        let joins = self.exchanges.values().filter(has_sent_state);
+        joins.map(|exchange| exchange.to).collect()
+    }
+
     /// Returns true if a request of this exchange is queued or in flight.
     pub(crate) fn has_exchange(&self, exchange: ExchangeId) -> bool {
         self.exchanges.contains_key(&exchange)
