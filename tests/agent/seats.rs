@@ -92,7 +92,7 @@ fn server_that_has_lost_its_disk_joins_as_a_new_member() {
         (&answer["seat"], &answer["ordinal"], &answer["create"]),
         (&json!(1), &json!(4), &json!(false))
     );
-    wait_for_status(&founders[0], "DEGRADED", "2 of 3 reported");
+    wait_for_status(&founders[0], "DEGRADED", "2 of 3 present");
     dir.file("data", "");
     wait_until_healthy(&founders[0]);
 }
@@ -116,7 +116,7 @@ fn another_directory_does_not_cost_the_data_its_seat() {
         }
     }
 
-    wait_for_status(&founders[1], "2 of 3 reported", "mount its volume");
+    wait_for_status(&founders[1], "2 of 3 present", "mount its volume");
 
     assert_eq!(take_seat(&founders[0], dir)["ordinal"], 1);
     wait_until_healthy(&founders[1]);
@@ -259,7 +259,7 @@ fn host_with_data_stays_while_no_check_shows_a_copy() {
         let [first, second, third] = &founders;
         let _dirs = create_cluster([first, second, third]);
         let _spare = start_spare(first);
-        wait_for_status(first, "HEALTHY", "3 of 3 reported, 0 checked as complete");
+        wait_for_status(first, "HEALTHY", "3 of 3 present, 0 checked as complete");
 
         for agent in [second, first] {
             for command in ["leave --for-good", "health --for caught-up"] {
@@ -732,7 +732,7 @@ fn seat_that_is_inherited_by_a_plain_request_is_no_copy_until_the_server_reports
     );
     assert_eq!(peers_of(&new_agent)["ordinal"], 3);
 
-    wait_for_status(&first, "3 of 3 voters are alive", "2 of 3 reported");
+    wait_for_status(&first, "3 of 3 voters are alive", "2 of 3 present");
     let refused = run_cli_on(&first, "leave --for-good");
     assert!(
         refused.stderr.contains("has not reported data"),
@@ -740,7 +740,7 @@ fn seat_that_is_inherited_by_a_plain_request_is_no_copy_until_the_server_reports
     );
 
     assert_eq!(new_agent.put("/v1/server", HAS_DATA).status(), 200);
-    wait_for_status(&first, "HEALTHY", "3 of 3 reported");
+    wait_for_status(&first, "HEALTHY", "3 of 3 present");
 }
 
 #[test]

@@ -121,6 +121,28 @@ def test_http_check_takes_a_name_a_port_and_a_timeout(cluster):
     assert dig(web, "no-name.service") == []
 
 
+def test_check_of_a_copy_needs_this_hosts_own_server(cluster):
+    other, unlisted = start(cluster), cluster.add_host()
+    checks = {
+        "own": (":8080", "copy=true"),
+        "plain": (f"{other.ip}:8080", ""),
+        "shared": (f"{unlisted.ip}:8080", "copy=true"),
+        "member": (":8080", f"address={other.ip}:8080 copy=true"),
+        "container": (":8080", f"address={unlisted.ip}:8080 copy=true"),
+    }
+    flags = [f"--endpoint {name}={addr} --endpoint-check '{name}=tcp {text}'" for name, (addr, text) in checks.items()]
+    host = start(cluster, " ".join(flags))
+    eventually(lambda: member(host, other))
+
+    for each in (other, unlisted, host):
+        each.commands["web"] = "python3 -m http.server 8080 --directory /run"
+        each.start("web")
+
+    expected = dict.fromkeys(checks, "passing") | {"shared": "failing", "member": "failing"}
+    eventually(lambda: member(host, host)["checks"] == expected)
+    consistently(lambda: member(host, host)["checks"] == expected, 5)
+
+
 def test_https_check_verifies_the_ca_and_the_name(cluster):
     options = {
         "unverified": "",

@@ -113,7 +113,7 @@ impl EndpointCheck {
             }
             "timeout" => self.timeout = parse_timeout(value)?,
             "announce" => self.disclosure = parse_disclosure(value, self.http.as_ref())?,
-            "copy" => self.copy = parse_copy_evidence(value)?,
+            "copy" => self.copy = Some(parse_copy_evidence(value)?),
             "server_name" => {
                 let http = self
                     .http
@@ -189,11 +189,10 @@ fn parse_disclosure(text: &str, http: Option<&CheckRequest>) -> Result<Disclosur
     }
 }
 
-fn parse_copy_evidence(text: &str) -> Result<Option<CopyEvidence>, String> {
+fn parse_copy_evidence(text: &str) -> Result<CopyEvidence, String> {
     match text {
-        "false" => Ok(None),
-        "true" => Ok(Some(CopyEvidence::Response)),
-        _ if text.starts_with('/') => Ok(Some(CopyEvidence::File(text.into()))),
+        "true" => Ok(CopyEvidence::Response),
+        _ if text.starts_with('/') => Ok(CopyEvidence::File(text.into())),
         _ => Err(
             "write copy=true, or the absolute path of a file that exists only with a complete copy"
                 .to_owned(),
@@ -289,7 +288,6 @@ mod tests {
             ("a=tcp timeout=1.5s", "a=tcp timeout=1.5s"),
             ("a=tcp address=[::1]:80", "a=tcp address=[::1]:80"),
             ("a=tcp copy=true", "a=tcp copy=true"),
-            ("a=tcp copy=false", "a=tcp"),
             ("a=tcp copy=/data/complete", "a=tcp copy=/data/complete"),
             ("a=http", "a=http:/"),
             (

@@ -1,10 +1,10 @@
 //! Runs the checks of `--endpoint-check`, and passes their results to the event loop.
 
-use std::{io, path::Path, sync::Arc, time::Duration};
+use std::{io, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
 use chronik_core::{
     membership::{
-        Metadata, ReservedTag,
+        Member, Metadata, ReservedTag,
         check_results::{self, CheckResults, CheckState},
     },
     node::Endpoints,
@@ -65,7 +65,7 @@ pub(crate) async fn check_once(handle: &Handle) {
     let results = join_all(
         checks
             .iter()
-            .map(|check| first_result(check, &endpoints, START_WAIT)),
+            .map(|check| first_result(check, &endpoints, START_WAIT, handle)),
     )
     .await;
     for (check, result) in checks.iter().zip(results) {
@@ -86,7 +86,7 @@ pub(crate) async fn reload(
         .iter()
         .filter(|check| before.get(&check.endpoint) != endpoints.get(&check.endpoint))
         .map(|check| async {
-            let state = match first_result(check, endpoints, RELOAD_WAIT).await {
+            let state = match first_result(check, endpoints, RELOAD_WAIT, handle).await {
                 Ok(()) => CheckState::Passing,
                 Err(_) => CheckState::Failing,
             };
@@ -153,7 +153,7 @@ async fn run_check(check: &Arc<EndpointCheck>, handle: &Handle) -> ! {
 
     loop {
         let started = now();
-        let result = probe(check, &announced_endpoints(handle)).await;
+        let result = probe(check, &announced_endpoints(handle), handle).await;
 
         if let Some(state) = progress.handle_result(result.is_ok()) {
             match &result {
@@ -198,14 +198,19 @@ async fn first_result(
     check: &EndpointCheck,
     endpoints: &Endpoints,
     wait: Duration,
+    handle: &Handle,
 ) -> Result<(), FailureKind> {
-    match timeout(wait, probe(check, endpoints)).await {
+    match timeout(wait, probe(check, endpoints, handle)).await {
         Ok(result) => result.map_err(|failure| failure.kind),
         Err(_) => Err(FailureKind::Timeout),
     }
 }
 
-async fn probe(check: &EndpointCheck, endpoints: &Endpoints) -> Result<(), Failure> {
+async fn probe(
+    check: &EndpointCheck,
+    endpoints: &Endpoints,
+    handle: &Handle,
+) -> Result<(), Failure> {
     let without_address = |detail| Failure::new(FailureKind::Unreachable, detail);
     let endpoint = endpoints
         .get(&check.endpoint)
@@ -220,7 +225,14 @@ async fn probe(check: &EndpointCheck, endpoints: &Endpoints) -> Result<(), Failu
     let address = check.local_address.as_ref().unwrap_or(&published);
 
     let probing = Box::pin(async {
-        probe_address(check, address, host, &published).await?;
+        let stream = TcpStream::connect(address)
+            .await
+            .map_err(|error| Failure::of_connection(&error))?;
+        if check.copy.is_some() {
+            require_own_server(check, &stream, handle)?;
+        }
+
+        probe_stream(check, stream, host, &published).await?;
         match &check.copy {
             Some(CopyEvidence::File(file)) => probe_file(file).await,
             Some(CopyEvidence::Response) | None => Ok(()),
@@ -247,16 +259,39 @@ async fn probe_file(file: &Path) -> Result<(), Failure> {
     Err(Failure::new(FailureKind::NoCopy, detail))
 }
 
-/// Connects to `address`, and asks for the `published` one, as a client would.
-async fn probe_address(
+/// Fails if `stream` may lead to another host's server, whose copy says nothing about this host's. The option `address`
+/// can name a container beside this one.
+fn require_own_server(
     check: &EndpointCheck,
-    address: &str,
+    stream: &TcpStream,
+    handle: &Handle,
+) -> Result<(), Failure> {
+    let ip_of = |end: io::Result<SocketAddr>| match end {
+        Ok(addr) => Ok(addr.ip().to_canonical()),
+        Err(error) => Err(Failure::of_connection(&error)),
+    };
+    let target = ip_of(stream.peer_addr())?;
+    if target.is_loopback() || target == ip_of(stream.local_addr())? {
+        return Ok(());
+    }
+
+    let snapshot = handle.snapshot();
+    let is_other_host =
+        |member: &Member| member.id != snapshot.about.id && member.addr.ip() == target;
+    if check.local_address.is_some() && !snapshot.membership.active().any(is_other_host) {
+        return Ok(());
+    }
+    let detail = "the option `copy` needs this host's own server: give its address=HOST:PORT";
+    Err(Failure::new(FailureKind::NoCopy, detail))
+}
+
+/// Asks over `stream` for the `published` address, as a client would.
+async fn probe_stream(
+    check: &EndpointCheck,
+    stream: TcpStream,
     host: &str,
     published: &str,
 ) -> Result<(), Failure> {
-    let stream = TcpStream::connect(address)
-        .await
-        .map_err(|error| Failure::of_connection(&error))?;
     let Some(http) = &check.http else {
         return Ok(());
     };

@@ -285,7 +285,7 @@ fn overview_rows(status: &ClusterStatus) -> Vec<(&'static str, String)> {
     if let Some(copies) = status.copies.as_ref().filter(|copies| copies.has_data) {
         let count = format!("{} of {}", copies.complete, copies.wanted);
         let text = if copies.has_unchecked() {
-            format!("{count} reported, {} checked as complete", copies.checked)
+            format!("{count} present, {} checked as complete", copies.checked)
         } else {
             format!("{count} complete")
         };

@@ -21,7 +21,7 @@ function showSeats({ status, hosts, seats, domain }) {
 }
 
 function copiesSummary({ complete, checked, wanted }) {
-  const state = checked < complete ? `reported, ${checked} checked as complete` : "complete";
+  const state = checked < complete ? `present, ${checked} checked as complete` : "complete";
   return `Copies: ${complete} of ${wanted} ${state}`;
 }
 
