@@ -102,8 +102,6 @@ def tarballs(cluster, agent=AGENT):
         },
         "Etcd": {name: cluster.dir / name for name in etcd},
     }
-    if agent != AGENT:
-        del contents["Agent"]["share/doc/chronik-agent/examples/token.conf"]
     parameters = {}
     for name, files in contents.items():
         path = cluster.dir / f"{name}.tar.gz"

@@ -122,6 +122,8 @@ def test_http_check_takes_a_name_a_port_and_a_timeout(cluster):
 
 
 def test_check_of_a_copy_needs_this_hosts_own_server(cluster):
+    # This is only the seed, because `add_host` takes its address in a command for that of the new host.
+    start(cluster)
     other, unlisted = start(cluster), cluster.add_host()
     checks = {
         "own": (":8080", "copy=true"),
