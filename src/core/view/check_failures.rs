@@ -28,7 +28,7 @@ pub enum FailureKind {
     /// The connection was closed, or the response is not HTTP.
     BadResponse,
     Status(u16),
-    /// The file of the option `copy` does not exist, or cannot be seen.
+    /// The option `copy` lacks its file, or leads to the server of another host.
     NoCopy,
 }
 
