@@ -211,7 +211,8 @@ impl Host {
         let Some(absence) = &self.absence else {
             return is_active.then(|| self.announced.clone());
         };
-        if is_active && self.is_in_grace(now) {
+        // The grace keeps a listed host. One that is already suspect when this agent starts may have been so for long.
+        if is_active && self.is_listed && self.is_in_grace(now) {
             return Some(self.announced.clone());
         }
 

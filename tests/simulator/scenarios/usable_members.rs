@@ -101,6 +101,14 @@ fn restart_of_the_only_peer_does_not_excuse_a_vacant_address() {
     assert!(outcome.is_ok(), "{outcome:?}");
 }
 
+/// In this run, an agent starts while a dead host that has had a blip is still suspect, and its address is reused.
+#[test]
+fn host_that_is_suspect_at_an_agents_start_gets_no_grace() {
+    let outcome = run_random_events(3, 172);
+
+    assert!(outcome.is_ok(), "{outcome:?}");
+}
+
 /// The survivor still lists the old agents as alive, so the lists disagree about members whose addresses answer.
 #[test]
 fn new_agents_at_the_addresses_of_dead_ones_cause_no_storm() {
