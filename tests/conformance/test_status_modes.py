@@ -138,7 +138,11 @@ def voter_is_stopped(deployment):
 
 
 def voter_is_lost(deployment):
-    deployment.voters.pop().destroy()
+    # Without a check of the other copies, the creator in the first seat would be kept as the last one.
+    first_seat = [seat["name"] for seat in deployment.asker.api("/v1/hosts")["seats"][:1]]
+    lost = next(host for host in reversed(deployment.voters) if name(host) not in first_seat)
+    deployment.voters.remove(lost)
+    lost.destroy()
     deployment.check_fault("voter_failed")
     deployment.fix("voter_failed", "start a new")
     deployment.voters.append(deployment.add_voter().start())

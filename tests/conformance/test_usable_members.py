@@ -104,7 +104,8 @@ def test_announced_check_decides_while_the_agent_is_absent(cluster):
     observer = start_observer(cluster)
     wait_for_list(observer, [steady, unattended])
     eventually(lambda: all(member["rtt_s"] for member in observer.api("/v1/members?role=server")["members"]))
-    unattended.kill("agent")
+    # After a crash, the service would go within seconds, because another host offers it.
+    unattended.stop("agent")
     wait_for_live_agents(observer, 2)
 
     for status, expected in [(503, [steady]), (200, [steady, unattended])]:
