@@ -63,6 +63,8 @@ pub(super) struct Host {
     pub(super) is_replaced: bool,
     /// True if the operator keeps its server, usually because a verdict would reveal a hang.
     is_confirmed: bool,
+    /// True once this agent has seen its agent alive, or starting again.
+    was_present: bool,
     /// The time since which its agent has not been known to be alive.
     pub(super) absent_since: Option<Instant>,
     /// `None` while the agent is alive, or if this agent does not probe it.
@@ -88,6 +90,7 @@ impl Host {
             is_misaddressed: false,
             is_replaced: false,
             is_confirmed: false,
+            was_present: member.status == MemberStatus::Alive,
             absent_since: None,
             absence: None,
             hold_renewed_at: None,
@@ -211,8 +214,9 @@ impl Host {
         let Some(absence) = &self.absence else {
             return is_active.then(|| self.announced.clone());
         };
-        // The grace keeps a listed host. One that is already suspect when this agent starts may have been so for long.
-        if is_active && self.is_listed && self.is_in_grace(now) {
+        // A host that is already suspect when this agent starts may have been so for long, so its probes must list it first.
+        let may_have_grace = self.was_present || self.is_listed;
+        if is_active && may_have_grace && self.is_in_grace(now) {
             return Some(self.announced.clone());
         }
 
@@ -374,6 +378,7 @@ impl Host {
     }
 
     fn end_absence(&mut self) {
+        self.was_present = true;
         self.absent_since = None;
         self.absence = None;
     }
