@@ -13,7 +13,7 @@ use crate::{
 /// Largest number of members for which every change is evaluated at once.
 pub(super) const MAX_EAGERLY_REFRESHED_MEMBERS: usize = 16;
 
-/// The reserved tags that may change often, and that no evaluation reads.
+/// The reserved tags that may change often, and that no evaluation reads, except for the checks of a voter.
 const UNREAD_TAGS: [ReservedTag; 5] = [
     ReservedTag::CheckFailures,
     ReservedTag::CheckSpecs,
@@ -56,10 +56,9 @@ impl Evaluation<'_> {
         }
 
         let before = self.membership.members.get(&id);
-        if before
-            .zip(after)
-            .is_some_and(|(before, after)| is_equivalent(before, after))
-        {
+        if before.zip(after).is_some_and(|(before, after)| {
+            is_equivalent(before, after) && !self.changes_copy(before, after)
+        }) {
             return Urgency::None;
         }
 
@@ -85,6 +84,13 @@ impl Evaluation<'_> {
         } else {
             Urgency::Deferred
         }
+    }
+
+    /// Returns true if the results of a voter's checks differ, which decide whether its copy is complete.
+    fn changes_copy(&self, before: &Member, after: &Member) -> bool {
+        let cluster = self.status.cluster.as_ref();
+        cluster.is_some_and(|cluster| cluster.has_voter(after.id))
+            && ReservedTag::Checks.of(&before.tags) != ReservedTag::Checks.of(&after.tags)
     }
 
     /// Returns true for a member that has no vote and no server, and announces nothing that this node does not know.
