@@ -229,12 +229,14 @@ def test_refresh_launching_first_and_then_terminating_first(deploy, record_prope
 def test_replaced_host_returns_to_another_seat(deploy, record_property, server):
     deployment = deploy(server)
     deployment.form()
-    # Without a check, the creator keeps its seat while it is only stopped.
     terminated, stopped, third = deployment.seats
 
     stopped.kill()
     deployment.hand_over(stopped, deployment.launch().start())
-    eventually(lambda: third.check(f"chronik-agent voters replace {stopped.name} --yes"))
+    replace = f"chronik-agent voters replace {stopped.name} --yes"
+    # The examples have no check that shows the other copies to be complete.
+    eventually(lambda: "may have the last copy" in third.run(replace).text)
+    eventually(lambda: third.check(f"{replace} --i-will-lose-data"))
     deployment.settle()
 
     stopped.start()

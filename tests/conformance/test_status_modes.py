@@ -138,12 +138,17 @@ def voter_is_stopped(deployment):
 
 
 def voter_is_lost(deployment):
-    # Without a check of the other copies, the creator in the first seat would be kept as the last one.
-    first_seat = [seat["name"] for seat in deployment.asker.api("/v1/hosts")["seats"][:1]]
-    lost = next(host for host in reversed(deployment.voters) if name(host) not in first_seat)
-    deployment.voters.remove(lost)
+    lost = deployment.voters.pop()
     lost.destroy()
     deployment.check_fault("voter_failed")
+    if deployment.mode in ("script", "exec"):
+        # These servers report data, and have no check that shows the other copies to be complete.
+        deployment.fix("voter_failed", "`voters replace` has --i-will-lose-data")
+        deployment.voters.append(deployment.add_voter().start())
+        replace = f"chronik-agent voters replace '{name(lost)}' --yes --i-will-lose-data"
+        eventually(lambda: deployment.asker.check(replace))
+        return
+
     deployment.fix("voter_failed", "start a new")
     deployment.voters.append(deployment.add_voter().start())
     deployment.run_fix("voter_failed", "voters replace", deployment.asker, "--yes")

@@ -301,25 +301,15 @@ impl Policy<'_> {
         self.is_full(id) && self.bootstrap.claims_data(*id, self.cluster_id)
     }
 
+    /// Returns true if the missing voter `id` may have the last complete copy of the data.
+    pub(super) fn may_have_last_copy(&self, id: &NodeId) -> bool {
+        let mut others = self.list.voters.iter().filter(|voter| *voter != id);
+        self.is_full(id) && !others.any(|voter| self.has_certain_copy(voter))
+    }
+
     /// Returns true if a check with the option `copy` shows that `id` has a complete copy that stays. Another check may pass
     /// during a copy. A report comes with the first file, and outlasts the server.
     pub(super) fn has_certain_copy(&self, id: &NodeId) -> bool {
-        let member = self.membership.members.get(id);
-        self.has_staying_copy(id) && member.is_some_and(check_results::shows_copy)
-    }
-
-    /// Returns true if the missing voter `id` may have the last complete copy of the data. Its disk outlasts the move of
-    /// its seat, so a copy that began with the cluster is enough for that, although its server may have stopped.
-    pub(super) fn may_have_last_copy(&self, id: &NodeId) -> bool {
-        let has_other_copy = |voter: &NodeId| {
-            let has_original = self.has_staying_copy(voter) && self.has_started_cluster(*voter);
-            voter != id && (has_original || self.has_certain_copy(voter))
-        };
-        self.is_full(id) && !self.list.voters.iter().any(has_other_copy)
-    }
-
-    /// Returns true if `id` is a live voter that has reported data, and nothing speaks against relying on that.
-    fn has_staying_copy(&self, id: &NodeId) -> bool {
         let Some(seat) = self.seats.entry_of(*id) else {
             return false;
         };
@@ -330,19 +320,8 @@ impl Policy<'_> {
         let notes = Notes::of(member);
         let is_leaving = notes.is_retiring || seat.going == Some(Going::Permanently);
         let has_fault = notes.refusal.is_some() || check_results::has_failing_check(member);
-        self.is_live(id) && self.has_reported_copy(id) && !is_leaving && !has_fault
-    }
-
-    /// Returns true if `id` is the creator, or any founder of a cluster without one, and still has its first ordinal.
-    fn has_started_cluster(&self, id: NodeId) -> bool {
-        let cluster = self.bootstrap.cluster();
-        let first_ordinal = cluster.and_then(|it| it.initial_config.as_ref()?.ordinal(id));
-        let is_same_member = first_ordinal
-            .zip(self.seats.entry_of(id))
-            .is_some_and(|(ordinal, seat)| u32::from(ordinal) == seat.ordinal);
-
-        let creator = self.seats.creation.creator;
-        is_same_member && creator.is_none_or(|creator| creator == id)
+        let is_staying = self.is_live(id) && !is_leaving && !has_fault;
+        is_staying && self.has_reported_copy(id) && check_results::shows_copy(member)
     }
 
     fn heirs(&self) -> Voters {

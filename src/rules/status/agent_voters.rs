@@ -54,8 +54,8 @@ pub(super) fn missing_voter_advice(
     let has_data = voter.id.is_some_and(|id| report.full.contains(&id));
     if voter.id.is_some_and(|id| report.last_copies.contains(&id)) && !is_gone {
         let text = format!(
-            "keep its disk, which may have the last copy of the data: no other is known to be complete, so {} keeps its \
-             seat until its instance is terminated, or `voters replace` has --i-will-lose-data",
+            "keep its disk, which may have the last copy of the data: no other passes an --endpoint-check with the option \
+             `copy`, so {} keeps its seat until its instance is terminated, or `voters replace` has --i-will-lose-data",
             voter.name
         );
         return vec![Advice::Text(text)];

@@ -43,7 +43,7 @@ fn stopped_host_loses_its_seat_unless_it_has_the_last_copy() {
 }
 
 /// Gives every running agent an endpoint check that passes.
-fn pass_checks(group: &mut Group) {
+pub(super) fn pass_checks(group: &mut Group) {
     for &host in &group.cluster.hosts {
         group.cluster.world.drive_machine(host, |machine, now| {
             machine.set_tag(ReservedTag::Checks, Some("db=passing,copy"), now)

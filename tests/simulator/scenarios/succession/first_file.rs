@@ -9,10 +9,7 @@ use super::{
     FOUNDERS, SECOND,
     defaults::list_only_running_hosts,
     group::Group,
-    seats::{
-        Data, appoint, creates, default_group, look, reinstall_agents, send, server_report,
-        terminate_and_replace,
-    },
+    seats::{Data, appoint, creates, default_group, look, reinstall_agents, send, server_report},
 };
 use crate::world::{HostIndex, servers::REPLACE_AFTER};
 
@@ -41,23 +38,12 @@ fn stopped_creator_loses_its_seat_only_if_a_declared_check_of_another_copy_passe
     }
 }
 
+/// The creator's server may have stopped long ago.
 #[test]
-fn stopped_joiner_loses_its_seat_only_while_the_creator_has_its_copy() {
-    for is_creator_gone in [false, true] {
-        let mut group = copying_group();
-        if is_creator_gone {
-            let successor = terminate_and_replace(&mut group, CREATOR);
-            join_in_place(&mut group, successor);
-        }
-
-        assert_eq!(
-            is_replaced_while_stopped(&mut group, JOINERS[0]),
-            !is_creator_gone
-        );
-    }
+fn stopped_joiner_keeps_its_seat_beside_the_creators_unchecked_copy() {
+    assert!(!is_replaced_while_stopped(&mut copying_group(), JOINERS[0]));
 }
 
-/// The creator's server may have stopped long ago.
 #[test]
 fn no_host_goes_permanently_on_the_creators_copy_alone() {
     let group = copying_group();

@@ -8,6 +8,7 @@ use chronik_core::{
 
 use super::{
     FOUNDERS, SECOND,
+    data::pass_checks,
     defaults::{confirm_termination, list_only_running_hosts},
     group::Group,
     seats::{
@@ -233,6 +234,7 @@ fn seat_waits_for_an_heir_that_is_down_until_that_is_gone() {
         assert!(look(&mut group, spare).is_err());
 
         if is_gone {
+            pass_checks(&mut group);
             list_only_running_hosts(&mut group);
             group.run_for(REPLACE_AFTER + 60 * SECOND);
             assert_eq!(place(&look(&mut group, spare).unwrap()), (before.seat, 4));
