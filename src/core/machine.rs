@@ -768,6 +768,25 @@ impl Machine {
         self.change_intent(|intent| intent.going = going);
     }
 
+    /// Has every checked copy pass its checks again, after `at`. The roster has the answers.
+    pub fn request_recheck(&mut self, at: Instant, now: Instant) {
+        if self.voters.succession.request_recheck(at, now) {
+            self.refresh_tracker.mark_outdated();
+        }
+    }
+
+    /// Returns the time after which the local endpoint checks must run again, if any agent waits for that.
+    pub fn latest_recheck(&self) -> Option<Instant> {
+        self.voters.succession.latest_recheck()
+    }
+
+    /// Notes that every local endpoint check has passed, in attempts of which the earliest `began` at that time.
+    pub fn handle_passed_checks(&mut self, began: Instant, now: Instant) {
+        if self.voters.succession.handle_passed_checks(began, now) {
+            self.refresh_tracker.mark_outdated();
+        }
+    }
+
     /// Tells the succession whether maintenance mode is on, during which no voter is replaced automatically.
     pub fn set_maintenance(&mut self, is_on: bool) {
         self.change_intent(|intent| intent.is_in_maintenance = is_on);

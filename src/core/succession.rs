@@ -12,7 +12,7 @@
 //! - `seats` orders and numbers the voters, `content` says which of them have data, and `heirs` returns data to its seat.
 //!   `creator` chooses the host that creates the server's cluster. `peers`, `seat_changes` and `data_problem` apply these
 //!   to one node's view.
-//! - `copies` says whether a host may go, and `going` marks its seat before it does.
+//! - `copies` says whether a host may go, `recheck` has the copies that stay checked again, and `going` marks its seat.
 //! - `renewal` starts a new list without a live majority, from the inventories that `operator/cloud/inventory` takes.
 //!   `restart` does so on an operator's word, or if only the agents' state was lost.
 //! - `voter_hosts` remembers the current voters' instances for that, and nothing about earlier ones.
@@ -41,6 +41,7 @@ mod model_check;
 mod notes;
 mod peers;
 mod policy;
+mod recheck;
 mod renewal;
 mod restart;
 mod schedule;
@@ -68,6 +69,7 @@ use self::{
     notes::Notes,
     peers::Seating,
     policy::{Policy, target_size},
+    recheck::{RecheckMessage, Rechecks},
     renewal::{Renewal, RenewalView},
     schedule::{BallotSchedule, Proposal},
     seat_changes::LATER_TURN,
@@ -88,6 +90,7 @@ pub use self::{
     notes::Obstacle,
     peers::{Awaited, CreatorRefused, NoPeers, Peer, PeerStatus, Peers, SeatsVersion},
     policy::{replaces_voters, seeks_vote, unlisted_hosts, waiting_hosts},
+    recheck::{RECHECK_TIMEOUT, Rechecked},
     renewal::RenewalRefused,
     voter_hosts::VoterHosts,
 };
@@ -138,6 +141,9 @@ enum Envelope {
         #[n(2)] VoterHosts,
         #[n(3)] Option<Seats>,
     ),
+    /// Questions go only to agents that announce a checked copy, which release 0.9.0 does not.
+    #[n(35)]
+    Recheck(#[n(0)] ClusterId, #[n(1)] RecheckMessage),
 }
 
 /// A decoded message from a peer.
@@ -151,7 +157,10 @@ impl SuccessionMessage {
     }
 
     pub(crate) fn only_reads(&self) -> bool {
-        matches!(self.0, Envelope::Inquiry(_))
+        matches!(
+            self.0,
+            Envelope::Inquiry(_) | Envelope::Recheck(_, RecheckMessage::Question(_))
+        )
     }
 }
 
@@ -170,7 +179,7 @@ pub(crate) struct Succession {
     stored: Option<SuccessionRecord>,
     /// The messages that have yet to be sent. Votes are held back until the state is stored.
     held: Outgoing,
-    /// The inquiries and their answers, which depend on no stored state.
+    /// The inquiries, the rechecks and their answers, which depend on no stored state.
     unheld: Vec<(NodeId, Envelope)>,
     /// The latest request for a promise that this node has not agreed to. It may have overtaken the gossip that explains it.
     deferred: Option<(NodeId, Message)>,
@@ -180,12 +189,13 @@ pub(crate) struct Succession {
     hosts: VoterHosts,
     presented: Option<Presented>,
     inquiry: Inquiry,
+    rechecks: Rechecks,
     /// Set while this node leads the start of a new list.
     renewal: Option<Renewal>,
     /// Set while this node announces that it is too new to be listed.
     new_until: Option<Instant>,
-    /// When the local data's claim to a seat, or the mark of this host's seat, must be checked again.
-    recheck_at: Option<Instant>,
+    /// When the local data's claim to a seat, or the mark of this host's seat, must be reviewed.
+    review_at: Option<Instant>,
 }
 
 impl Succession {
@@ -206,9 +216,10 @@ impl Succession {
             hosts: VoterHosts::default(),
             presented: None,
             inquiry: Inquiry::default(),
+            rechecks: Rechecks::new(me),
             renewal: None,
             new_until: None,
-            recheck_at: None,
+            review_at: None,
         }
     }
 
@@ -473,9 +484,10 @@ impl Succession {
     pub(crate) fn update(&mut self, view: Option<&SuccessionView<'_>>, now: Instant) {
         let Some(view) = view else {
             self.schedule.cancel();
+            self.rechecks = Rechecks::new(self.me);
             self.departures = Departures::default();
             self.new_until = None;
-            self.recheck_at = None;
+            self.review_at = None;
             self.intent.server.waits_until = None;
             self.inquiry = Inquiry::default();
             self.renewal = None;
@@ -502,12 +514,13 @@ impl Succession {
         }
         self.deliver_own_messages(view, now);
         self.review_requests(view, now);
+        self.update_rechecks(view, now);
         self.propose_if_due(view, now);
 
         self.record_hosts(view);
         self.assess_departures(view, now);
         self.new_until = self.end_of_wait_for_listing(view, now);
-        self.recheck_at = self.seating(view).and_then(|seating| {
+        self.review_at = self.seating(view).and_then(|seating| {
             let times = [seating.claim_changes_at(now), seating.mark_kept_until(now)];
             times.into_iter().flatten().min()
         });
@@ -528,7 +541,8 @@ impl Succession {
     ) {
         let (Envelope::Succession(cluster_id, ..)
         | Envelope::Inquiry(cluster_id)
-        | Envelope::Hosts(cluster_id, ..)) = envelope;
+        | Envelope::Hosts(cluster_id, ..)
+        | Envelope::Recheck(cluster_id, _)) = envelope;
         if cluster_id != view.cluster.id {
             return;
         }
@@ -546,6 +560,7 @@ impl Succession {
                 }
             }
             Envelope::Inquiry(_) => self.answer_inquiry(from),
+            Envelope::Recheck(_, message) => self.rechecks.handle_message(from, message, now),
             Envelope::Hosts(_, list, hosts, seats) => {
                 self.learn(from, &list, seats, view);
                 self.derive_missing_seats(view);
@@ -633,9 +648,10 @@ impl Succession {
             self.schedule.poll_timeout(),
             self.departures.poll_timeout(),
             self.inquiry.poll_timeout(),
+            self.rechecks.poll_timeout(),
             self.end_check.retry_at,
             self.new_until,
-            self.recheck_at,
+            self.review_at,
             self.intent.server.waits_until,
             renewal,
         ];
@@ -763,6 +779,7 @@ impl Succession {
             intent: &self.intent.server,
             presented: self.presented,
             going: self.intent.going,
+            rechecks: &self.rechecks,
             view,
         })
     }

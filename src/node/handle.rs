@@ -7,6 +7,7 @@ mod membership_command;
 pub(crate) mod operator_requests;
 pub(crate) mod peers_link;
 pub(crate) mod planner_link;
+mod recheck;
 mod request_methods;
 pub(crate) mod server_metrics;
 pub(crate) mod user_event_link;
@@ -249,6 +250,10 @@ pub(crate) struct LoopChannels {
     pub(crate) replace_after: watch::Sender<Option<Duration>>,
     /// True while `leave --for-good` or the termination hook asks the voters to let this host go.
     pub(crate) is_retiring: watch::Sender<bool>,
+    /// When a client last asked for the checked copies to pass their checks again.
+    pub(crate) recheck_requested: watch::Sender<Option<Instant>>,
+    /// The time after which the local checks must run again, while any agent waits for that.
+    pub(crate) latest_recheck: watch::Sender<Option<Instant>>,
     /// What a maintenance turn without a driver needs from the event loop.
     pub(crate) seat_turn: watch::Sender<SeatTurn>,
     /// The progress of `clone detach`, which the event loop announces.

@@ -142,6 +142,51 @@ fn refused_request_for_a_turn_leaves_no_mark() {
     }
 }
 
+/// A check counts as failing only after two attempts.
+#[test]
+fn servers_that_have_just_stopped_do_not_count_as_copies() {
+    for command in [
+        "leave --for-good",
+        "health --for caught-up",
+        "wait --for replicated --timeout 5s",
+        "drain",
+    ] {
+        let (founders, server) = start_checked_founders();
+        let _dirs = create_cluster(founders.each_ref());
+        wait_for_health(&founders[0], "caught-up", 200);
+
+        drop(server);
+        let refused = run_cli_on(&founders[0], command);
+
+        assert_ne!(refused.code, 0, "{command}: {refused:?}");
+        assert!(
+            refused.stderr.contains("an endpoint check of"),
+            "{refused:?}"
+        );
+    }
+}
+
+#[test]
+fn stopped_host_is_not_replaced_on_copies_that_have_just_stopped() {
+    let (mut founders, server) = start_checked_founders();
+    let _dirs = create_cluster(founders.each_ref());
+    wait_for_health(&founders[0], "caught-up", 200);
+    let _spare = start_spare(&founders[0]);
+    let name = founders[2].get("/v1/self").json()["name"].clone();
+    founders[2].kill();
+    wait_for_status(&founders[0], "DEGRADED", "voters replace");
+
+    drop(server);
+    let command = format!(
+        "voters replace {} --yes --timeout 10s",
+        name.as_str().unwrap()
+    );
+    let refused = run_cli_on(&founders[0], &command);
+
+    assert_ne!(refused.code, 0, "{refused:?}");
+    assert!(refused.stderr.contains("copy of the data"), "{refused:?}");
+}
+
 #[test]
 fn joining_server_is_no_copy_until_its_directory_has_data() {
     let founders = start_founders();

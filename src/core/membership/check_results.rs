@@ -1,6 +1,6 @@
 //! Defines the gossip tag in which an agent announces the results of its endpoint checks, and a drain.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -9,6 +9,9 @@ use crate::{
     membership::{Member, ReservedTag},
     node::{EndpointName, Endpoints},
 };
+
+/// Limits the time for which a member's check can occupy a socket of another agent, or delay its answer.
+pub const MAX_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The state of the entries that announce a drain. Release 0.6.0 takes any unknown state for a failing check.
 const DRAINING: &str = "draining";

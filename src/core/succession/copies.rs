@@ -39,8 +39,21 @@ pub enum MustStay {
     CopiesUnchecked,
     #[error("one host goes at a time, and {0}")]
     OtherGoing(Incomplete),
+    #[error(
+        "the agent of {0} does not confirm that its endpoint checks still pass: let both hosts reach each other's gossip port over TCP"
+    )]
+    Unconfirmed(String),
+    #[error("the agent of {0} has yet to confirm that its endpoint checks still pass")]
+    Rechecking(String),
     #[error("the voters have yet to agree that this host goes")]
     Agreeing,
+}
+
+impl MustStay {
+    /// Returns true if nothing is known against going, and the agents are about to decide.
+    pub fn is_pending(&self) -> bool {
+        matches!(self, Self::Rechecking(_) | Self::Agreeing)
+    }
 }
 
 /// Why a seat does not count as a copy.
@@ -164,6 +177,13 @@ impl Copies {
 
     pub fn complete(&self) -> impl Iterator<Item = &Holder> {
         self.holders.iter().filter(|holder| holder.is_complete())
+    }
+
+    /// Returns the holders of data whose checks show a complete copy.
+    pub fn checked(&self) -> impl Iterator<Item = &Holder> {
+        self.holders
+            .iter()
+            .filter(|holder| self.has_data && holder.is_certain)
     }
 
     /// Returns the host that acts for all: the oldest member with a complete copy, while most voters are alive.

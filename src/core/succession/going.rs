@@ -3,16 +3,59 @@
 use std::time::{Duration, Instant};
 
 use super::{
+    Envelope, Succession,
     copies::{Copies, Going, Holder, MustStay},
     notes::Notes,
     peers::Seating,
     policy::replaces_voters,
     seats::Seat,
+    view::SuccessionView,
 };
 use crate::membership::check_results;
 
 /// Time after an agent's start for which its seat stays marked. A termination notice is read again within it.
 const MARK_KEEPING_TIME: Duration = Duration::from_secs(10);
+
+impl Succession {
+    /// Has every checked copy pass its checks again, after `at`. Returns false if that is no news.
+    pub(crate) fn request_recheck(&mut self, at: Instant, now: Instant) -> bool {
+        self.rechecks.request(at, now)
+    }
+
+    /// Returns the time after which the local checks must run again, if any agent waits for that.
+    pub(crate) fn latest_recheck(&self) -> Option<Instant> {
+        self.rechecks.latest_question()
+    }
+
+    /// Notes that the local checks, none of which `began` earlier, have passed. Returns true if any agent waited for that.
+    pub(crate) fn handle_passed_checks(&mut self, began: Instant, now: Instant) -> bool {
+        self.rechecks.answer(began, now)
+    }
+
+    pub(super) fn update_rechecks(&mut self, view: &SuccessionView<'_>, now: Instant) {
+        let mut checked = Vec::new();
+        let mut allowed = None;
+        let is_needed = self.intent.going.is_some() || self.rechecks.is_requested();
+        if is_needed && let Some(seating) = self.seating(view) {
+            let copies = seating.copies();
+            checked.extend(copies.checked().map(|holder| holder.id));
+            allowed = seating
+                .going
+                .filter(|going| seating.check_gossip(&copies, *going).is_ok());
+        }
+
+        let members = &view.membership.members;
+        self.rechecks
+            .retain_askers(|id| members.get(id).is_some_and(|it| it.status.is_active()));
+        self.rechecks.track_going(allowed, now);
+        self.rechecks.ask(&checked, &mut self.rng, now);
+
+        while let Some((to, message)) = self.rechecks.poll_message() {
+            self.unheld
+                .push((to, Envelope::Recheck(view.cluster.id, message)));
+        }
+    }
+}
 
 impl Seating<'_> {
     pub(super) fn copies(&self) -> Copies {
@@ -46,27 +89,43 @@ impl Seating<'_> {
     /// Checks that this host may go. `is_undecided` is true while a ballot could still change its seat's mark.
     pub(super) fn check_going(&self, going: Going, is_undecided: bool) -> Result<(), MustStay> {
         let copies = self.copies();
-        let Some(own) = copies.holder(self.me) else {
-            let may_have_data = self.policy.is_full(&self.me) || self.own_seat_in_doubt().is_some();
-            let has_other_copy = copies
-                .holders
-                .iter()
-                .any(|holder| holder.is_live && holder.is_certain);
-            return if may_have_data && !has_other_copy {
-                Err(MustStay::LastCopy)
+        self.check_gossip(&copies, going)?;
+
+        let is_awaited =
+            |holder: &&Holder| holder.id != self.me && !self.rechecks.allows_going(holder.id);
+        if self.may_have_copy()
+            && let Some(holder) = copies.checked().find(is_awaited)
+        {
+            let name = holder.name.clone();
+            return Err(if self.rechecks.is_overdue(holder.id) {
+                MustStay::Unconfirmed(name)
             } else {
-                Ok(())
-            };
-        };
-        if self.hands_vote_over(going) {
-            return Ok(());
+                MustStay::Rechecking(name)
+            });
         }
 
-        copies.check_going(own, going)?;
-        if self.own_mark() < Some(going) || is_undecided {
+        let needs_mark = copies.holder(self.me).is_some() && !self.hands_vote_over(going);
+        if needs_mark && (self.own_mark() < Some(going) || is_undecided) {
             return Err(MustStay::Agreeing);
         }
         Ok(())
+    }
+
+    /// Checks that this host may go according to the results that the others have last announced.
+    fn check_gossip(&self, copies: &Copies, going: Going) -> Result<(), MustStay> {
+        match copies.holder(self.me) {
+            Some(_) if self.hands_vote_over(going) => Ok(()),
+            Some(own) => copies.check_going(own, going),
+            None => {
+                let mut holders = copies.holders.iter();
+                let has_other_copy = holders.any(|holder| holder.is_live && holder.is_certain);
+                (has_other_copy || !self.may_have_copy()).ok_or(MustStay::LastCopy)
+            }
+        }
+    }
+
+    fn may_have_copy(&self) -> bool {
+        self.policy.is_full(&self.me) || self.own_seat_in_doubt().is_some()
     }
 
     /// Returns true if this host is certain to leave permanently.

@@ -6,12 +6,13 @@ use std::{
 };
 
 use super::{
-    copies::{Copies, Going, MustStay},
+    copies::{Copies, Going, Holder, Incomplete, MustStay},
     data_problem::DataProblem,
     evidence::{Departure, Host},
     identity::RefusalKind,
     notes::{Notes, Obstacle},
     peers::Peer,
+    recheck::{Rechecked, has_answered},
 };
 use crate::{bootstrap::Cluster, membership::Membership, node::NodeId};
 
@@ -52,6 +53,8 @@ pub struct ListState {
     pub peers: Vec<Peer>,
     /// The copies of the data in those seats.
     pub copies: Copies,
+    /// The checked copies that have passed again at this agent's request.
+    pub rechecked: Rechecked,
     /// How this host wants to go, if it does, and whether it may.
     pub going: Option<(Going, Result<(), MustStay>)>,
     /// The hosts for whose data a vacant seat is reserved.
@@ -69,6 +72,25 @@ impl ListState {
         match &self.going {
             Some((going, result)) if *going >= wanted => result.clone(),
             Some(_) | None => Err(MustStay::Agreeing),
+        }
+    }
+
+    /// Checks that these `holders`, which had checked copies at `since`, have all passed checks that began later.
+    ///
+    /// # Errors
+    /// Fails with one that no longer has such a copy, or else with one whose answer is missing.
+    pub fn check_again(&self, holders: &[Holder], since: Instant) -> Result<(), MustStay> {
+        let is_checked = |id| self.copies.checked().any(|holder| holder.id == id);
+        if let Some(failed) = holders.iter().find(|holder| !is_checked(holder.id)) {
+            let fault = self.copies.holder(failed.id).and_then(Holder::fault);
+            let gap = fault.unwrap_or_else(|| Incomplete::Failing(failed.name.clone()));
+            return Err(MustStay::CopyNeeded(gap));
+        }
+
+        let is_awaited = |holder: &&Holder| !has_answered(&self.rechecked, holder.id, since);
+        match holders.iter().find(is_awaited) {
+            Some(holder) => Err(MustStay::Rechecking(holder.name.clone())),
+            None => Ok(()),
         }
     }
 

@@ -12,6 +12,7 @@ use super::{
     intent::ServerIntent,
     notes::Notes,
     policy::Policy,
+    recheck::Rechecks,
     seats::{Seat, Seats},
     view::SuccessionView,
 };
@@ -183,6 +184,7 @@ pub(super) struct Seating<'a> {
     pub(super) intent: &'a ServerIntent,
     pub(super) presented: Option<Presented>,
     pub(super) going: Option<Going>,
+    pub(super) rechecks: &'a Rechecks,
     pub(super) view: &'a SuccessionView<'a>,
 }
 

@@ -27,6 +27,7 @@ impl Succession {
         state.awaited_heirs = policy.awaited_heirs().collect();
         state.peers = seating.describe_seats().unwrap_or_default();
         state.copies = seating.copies();
+        state.rechecked = self.rechecks.rechecked().clone();
 
         state.going = self
             .intent

@@ -4,9 +4,9 @@
 
 use std::{collections::BTreeMap, num::NonZeroU16, time::Duration};
 
-use super::own_check::{DEFAULT_TIMEOUT, MAX_TIMEOUT};
+use super::own_check::DEFAULT_TIMEOUT;
 use crate::{
-    membership::{Member, ReservedTag},
+    membership::{Member, ReservedTag, check_results::MAX_TIMEOUT},
     node::{EndpointName, check_endpoint},
 };
 

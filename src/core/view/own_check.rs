@@ -6,9 +6,9 @@ use crate::membership::check_results::CheckState;
 
 /// The time from the start of one check to the start of the next. A frozen service thus fails within three intervals.
 pub const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// The same while an agent waits for a new result.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(200);
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Limits the time for which a member's check can occupy a socket of another agent.
-pub const MAX_TIMEOUT: Duration = Duration::from_secs(30);
 /// Number of consecutive failures after which an endpoint counts as failing, so that one lost packet does not.
 const FAILURE_THRESHOLD: u32 = 2;
 
@@ -30,8 +30,13 @@ impl OwnCheck {
         (self.failures >= FAILURE_THRESHOLD).then_some(CheckState::Failing)
     }
 
-    /// Returns the time of the check that follows the one that began at `started`.
-    pub fn next_start(started: Instant) -> Instant {
-        started + CHECK_INTERVAL
+    /// Returns the time of the check that follows the one that began at `started`. `asked_at` is the time of the latest
+    /// request for a new result.
+    pub fn next_start(started: Instant, asked_at: Option<Instant>) -> Instant {
+        if asked_at > Some(started) {
+            started + RECHECK_INTERVAL
+        } else {
+            started + CHECK_INTERVAL
+        }
     }
 }

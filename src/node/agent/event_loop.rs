@@ -8,6 +8,7 @@
 //! If the loop stalls, a watchdog thread exits the process, which releases the state directory's lock.
 
 mod announcements;
+mod going;
 mod input_handlers;
 mod leave;
 pub(super) mod membership_rpc;
@@ -397,6 +398,7 @@ impl EventLoop {
 
         // This passes events between gossip and bootstrap, queues their messages, and refreshes the cached views.
         self.machine.finish_input(now);
+        going::share_latest_recheck(&self.machine, &self.sources.channels);
         self.leave_after_handover(now);
     }
 
@@ -495,6 +497,10 @@ impl EventLoop {
         }
         if let Some(update) = self.inputs.provider_updates.try_recv(now) {
             self.handle_provider_updates(update, now);
+        }
+        // A leaving node keeps the mark of its seat.
+        if self.leaving.deadline.is_none() {
+            going::pass_requests(&mut self.machine, &self.sources.channels, now);
         }
 
         while now.elapsed() < INPUT_TIME_PER_ITERATION

@@ -57,7 +57,8 @@ impl StringEnum for HealthCheck {
 }
 
 impl HealthCheck {
-    fn is_readiness(self) -> bool {
+    /// Returns true if the check concerns the local server alone. The others say whether the next host may go.
+    pub fn is_readiness(self) -> bool {
         matches!(self, Self::Vote | Self::Leader)
     }
 }

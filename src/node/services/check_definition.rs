@@ -5,11 +5,9 @@ use std::{
 };
 
 use chronik_core::{
+    membership::check_results::MAX_TIMEOUT,
     node::{EndpointName, InvalidName, check_endpoint},
-    view::{
-        announced_check::MAX_PATH_LEN,
-        own_check::{DEFAULT_TIMEOUT, MAX_TIMEOUT},
-    },
+    view::{announced_check::MAX_PATH_LEN, own_check::DEFAULT_TIMEOUT},
 };
 use chronik_providers::expand_path;
 

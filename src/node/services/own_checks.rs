@@ -1,6 +1,6 @@
 //! Holds this agent's endpoint checks and their results, and carries them over a reload.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Instant};
 
 use chronik_core::{
     membership::check_results::{CheckResults, CheckState},
@@ -20,9 +20,16 @@ pub(crate) struct OwnChecks {
     results: CheckResults,
     failures: CheckFailures,
     /// The checks whose own last result is a success. After a reload, `results` may still have that of a replaced one.
-    passed: Vec<Arc<EndpointCheck>>,
+    passed: Vec<Pass>,
     /// The first results at the addresses that a reload is about to announce.
     staged: CheckResults,
+}
+
+/// A successful attempt of a check.
+#[derive(Debug)]
+struct Pass {
+    check: Arc<EndpointCheck>,
+    began: Instant,
 }
 
 impl OwnChecks {
@@ -66,8 +73,18 @@ impl OwnChecks {
             .iter()
             .filter(|check| check.copy.is_some())
             .peekable();
-        let has_passed = |check| self.passed.iter().any(|passed| Arc::ptr_eq(passed, check));
-        declared.peek().is_some() && declared.all(has_passed)
+        declared.peek().is_some() && declared.all(|check| self.start_of_pass(check).is_some())
+    }
+
+    /// Returns the time since which every check has begun and passed an attempt, if all of them pass and show a copy.
+    pub(crate) fn passed_since(&self) -> Option<Instant> {
+        let starts = self.checks.iter().map(|check| self.start_of_pass(check));
+        starts.min().flatten().filter(|_start| self.shows_copy())
+    }
+
+    fn start_of_pass(&self, check: &Arc<EndpointCheck>) -> Option<Instant> {
+        let mut passed = self.passed.iter();
+        Some(passed.find(|pass| Arc::ptr_eq(&pass.check, check))?.began)
     }
 
     pub(crate) fn failures(&self) -> &CheckFailures {
@@ -81,11 +98,11 @@ impl OwnChecks {
             .collect()
     }
 
-    /// Stores a result, and returns true if it is a change.
+    /// Stores a result, and returns true if it is a change. A success has the time at which its attempt began.
     pub(crate) fn record(
         &mut self,
         check: &Arc<EndpointCheck>,
-        result: Result<(), FailureKind>,
+        result: Result<Instant, FailureKind>,
     ) -> bool {
         if !self.contains(check) {
             return false;
@@ -93,11 +110,14 @@ impl OwnChecks {
 
         let endpoint = &check.endpoint;
         let showed_copy = self.shows_copy();
-        self.passed.retain(|passed| passed.endpoint != *endpoint);
-        self.passed.extend(result.is_ok().then(|| check.clone()));
+        self.passed.retain(|pass| pass.check.endpoint != *endpoint);
+        self.passed.extend(result.ok().map(|began| Pass {
+            check: check.clone(),
+            began,
+        }));
 
         let (state, failure_before) = match result {
-            Ok(()) => (CheckState::Passing, self.failures.remove(endpoint)),
+            Ok(_) => (CheckState::Passing, self.failures.remove(endpoint)),
             Err(kind) => (
                 CheckState::Failing,
                 self.failures.insert(endpoint.clone(), kind),
@@ -136,13 +156,14 @@ impl OwnChecks {
             .retain(|endpoint, _| checks.iter().any(|check| check.endpoint == *endpoint));
         self.failures
             .retain(|endpoint, _| self.results.contains_key(endpoint));
-        self.passed.retain(|check| self.checks.contains(check));
+        self.passed.retain(|pass| self.checks.contains(&pass.check));
     }
 }
 
 #[cfg(test)]
 mod tests {
     use CheckState::{Failing, Passing};
+    use chronik_os::clock::now;
 
     use super::*;
 
@@ -166,11 +187,11 @@ mod tests {
         let (mut own, check) = passing_web();
 
         own.stage(web(Failing));
-        own.record(&check, Ok(()));
+        own.record(&check, Ok(now()));
         assert_eq!(own.results(), web(Failing));
 
         own.commit(&["web=tcp".parse().unwrap()]);
-        own.record(&check, Ok(()));
+        own.record(&check, Ok(now()));
         assert_eq!(own.results(), web(Failing));
     }
 
@@ -192,7 +213,7 @@ mod tests {
         assert!(own.record(&check, Err(FailureKind::Timeout)));
         assert_eq!(own.failures()[&check.endpoint], FailureKind::Timeout);
 
-        own.record(&check, Ok(()));
+        own.record(&check, Ok(now()));
         assert!(own.failures().is_empty());
 
         own.record(&check, Err(FailureKind::Refused));
@@ -209,17 +230,32 @@ mod tests {
         assert!(!own.shows_copy());
 
         let declared = own.checks()[0].clone();
-        assert!(own.record(&declared, Ok(())));
+        assert!(own.record(&declared, Ok(now())));
         assert!(own.shows_copy());
 
         own.record(&declared, Err(FailureKind::Status(503)));
         assert!(!own.shows_copy());
     }
 
+    #[test]
+    fn checks_have_passed_only_since_the_earliest_of_their_attempts() {
+        let mut own =
+            OwnChecks::new(&["db=tcp copy=true", "web=tcp"].map(|it| it.parse().unwrap()));
+        let [db, web] = [0, 1].map(|position| own.checks()[position].clone());
+        let earlier = now();
+        let later = earlier + std::time::Duration::from_secs(1);
+
+        own.record(&db, Ok(later));
+        assert_eq!(own.passed_since(), None);
+
+        own.record(&web, Ok(earlier));
+        assert_eq!(own.passed_since(), Some(earlier));
+    }
+
     fn passing_web() -> (OwnChecks, Arc<EndpointCheck>) {
         let mut own = OwnChecks::new(&["web=tcp".parse().unwrap()]);
         let check = own.checks()[0].clone();
-        own.record(&check, Ok(()));
+        own.record(&check, Ok(now()));
         (own, check)
     }
 

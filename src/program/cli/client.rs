@@ -269,7 +269,7 @@ impl Client {
         }
     }
 
-    /// Sends a `POST` request during which the agent may transfer a backup.
+    /// Sends a `POST` request during which the agent may transfer a backup, or wait for slow checks.
     pub(crate) async fn post_slow<T: DeserializeOwned>(
         &self,
         path: &str,

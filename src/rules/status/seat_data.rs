@@ -89,7 +89,7 @@ fn describe(problem: &DataProblem) -> Problem {
         DataProblem::FailingCopies(hosts) => {
             let hosts = list(hosts);
             let message = format!("the data on {hosts} is no complete copy, because an endpoint check fails there");
-            Problem::new(Code::CopiesMissing, None, message).with_fix(format!("wait if the server on {hosts} is restarting or copying; otherwise start it, or read its log"))
+            Problem::new(Code::CopiesMissing, None, message).with_fix(format!("wait if the server on {hosts} is restarting or copying; otherwise start it, or see in its agent's log why the check fails"))
         }
         DataProblem::MissingCopies { empty, creator } => missing_copies(&list(empty), creator.as_deref()),
     }

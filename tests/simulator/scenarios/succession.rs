@@ -8,6 +8,7 @@ mod hooks;
 mod identity;
 mod listing;
 mod own_servers;
+mod recheck;
 mod refresh;
 mod renewal;
 mod restarts;

@@ -417,6 +417,7 @@ impl Agents {
     fn drain(&mut self, agent: u8) -> usize {
         let now = self.now;
         let machine = self.running.get_mut(&agent).unwrap();
+        machine.handle_passed_checks(now, now);
         machine.finish_input(now);
         while let Some(save) = machine.poll_save() {
             self.records.insert(agent, save.record());

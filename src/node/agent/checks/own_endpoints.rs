@@ -1,6 +1,12 @@
 //! Runs the checks of `--endpoint-check`, and passes their results to the event loop.
 
-use std::{io, net::SocketAddr, path::Path, sync::Arc, time::Duration};
+use std::{
+    io,
+    net::SocketAddr,
+    path::Path,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use chronik_core::{
     membership::{
@@ -62,6 +68,7 @@ pub(crate) async fn check_once(handle: &Handle) {
     let checks = handle.channels.endpoint_checks.borrow().checks().to_vec();
     let endpoints = announced_endpoints(handle);
 
+    let began = now();
     let results = join_all(
         checks
             .iter()
@@ -69,7 +76,7 @@ pub(crate) async fn check_once(handle: &Handle) {
     )
     .await;
     for (check, result) in checks.iter().zip(results) {
-        publish(check, result, handle);
+        publish(check, result.map(|()| began), handle);
     }
 }
 
@@ -172,15 +179,29 @@ async fn run_check(check: &Arc<EndpointCheck>, handle: &Handle) -> ! {
                 announced = AnnouncedFailure::default();
             }
             let result = result.map_err(|failure| announced.handle_failure(failure.kind));
-            publish(check, result, handle);
+            publish(check, result.map(|()| started), handle);
         }
-        sleep_until(OwnCheck::next_start(started).into()).await;
+        wait_for_next_start(started, handle).await;
     }
 }
 
-fn publish(check: &Arc<EndpointCheck>, result: Result<(), FailureKind>, handle: &Handle) {
+/// Waits for the attempt after the one that began at `started`. It comes early if an agent asks for a new result.
+async fn wait_for_next_start(started: Instant, handle: &Handle) {
+    let mut rechecks = handle.channels.latest_recheck.subscribe();
+    loop {
+        let due_at = OwnCheck::next_start(started, *rechecks.borrow_and_update());
+        tokio::select! {
+            () = sleep_until(due_at.into()) => return,
+            // The handle keeps the channel open.
+            _ = rechecks.changed() => {}
+        }
+    }
+}
+
+fn publish(check: &Arc<EndpointCheck>, result: Result<Instant, FailureKind>, handle: &Handle) {
     let own_checks = &handle.channels.endpoint_checks;
-    if own_checks.send_if_modified(|own| own.record(check, result)) {
+    let has_changed = own_checks.send_if_modified(|own| own.record(check, result));
+    if has_changed || handle.channels.latest_recheck.borrow().is_some() {
         handle.channels.refresh.notify_one();
     }
 }
@@ -337,10 +358,10 @@ mod tests {
         let own = OwnChecks::new(&["web=tcp".parse().unwrap()]);
         let web_check = own.checks()[0].clone();
         api.handle.channels.endpoint_checks.send_replace(own);
-        publish(&web_check, Ok(()), &api.handle);
+        publish(&web_check, Ok(now()), &api.handle);
         let watcher = api.handle.channels.endpoint_checks.subscribe();
 
-        publish(&web_check, Ok(()), &api.handle);
+        publish(&web_check, Ok(now()), &api.handle);
         assert!(!watcher.has_changed().unwrap());
 
         publish(&web_check, Err(FailureKind::Refused), &api.handle);

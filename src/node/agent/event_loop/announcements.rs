@@ -7,7 +7,6 @@ use chronik_core::{
     machine::Machine,
     membership::{ReservedTag, check_results},
     mode::shows_server,
-    succession::Going,
     view::{announced_check, check_failures, endpoint_ips},
 };
 
@@ -142,10 +141,4 @@ fn set_tags(
 
     machine.request_succession(*channels.succession_request.borrow());
     machine.set_replace_after(*channels.replace_after.borrow());
-    let going = if *channels.is_retiring.borrow() {
-        Some(Going::Permanently)
-    } else {
-        turn.is_wanted.then_some(Going::Temporarily)
-    };
-    machine.set_going(going);
 }

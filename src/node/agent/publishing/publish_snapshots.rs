@@ -265,8 +265,12 @@ impl Publisher {
     }
 
     fn has_cluster_news(&self, machine: &Machine) -> bool {
+        let published = &self.latest.roster.list;
+        let list = &machine.roster().list;
         self.latest.founding.index != machine.bootstrap_status().index
             || self.latest.quorum.index != machine.quorum().index
+            || published.going != list.going
+            || published.rechecked != list.rechecked
     }
 
     /// Publishes the agent's state and logs what has changed since the last time. `leave_by` is the leave deadline, if

@@ -12,7 +12,7 @@ use chronik_core::{
     bootstrap::ForgetRefused,
     mode::VoterSource,
     node::NodeId,
-    succession::{Going, MustStay, is_retirement_known},
+    succession::{Going, MustStay, RECHECK_TIMEOUT, is_retirement_known},
 };
 use chronik_rules::survivors;
 use tokio::time::timeout;
@@ -72,17 +72,24 @@ pub(crate) async fn leave_for_good(State(api): State<Api>) -> Result<Response, P
     }
 
     let mut retirement = Retirement::announce(handle);
+    let is_rechecked = |snapshot: &Snapshot| match &snapshot.roster.list.going {
+        Some((Going::Permanently, answer)) => !matches!(answer, Err(MustStay::Rechecking(_))),
+        Some((Going::Temporarily, _)) | None => false,
+    };
+    timeout(RECHECK_TIMEOUT, handle.wait_for(is_rechecked))
+        .await
+        .ok();
+
     let mut answer = Err(MustStay::Agreeing);
     let is_decided = |snapshot: &Snapshot| {
         answer = snapshot.roster.list.check_going(Going::Permanently);
         let cluster = snapshot.founding.cluster.as_ref();
-        match answer {
+        match &answer {
             // An agent of 0.9.0 does not read the mark of the seat.
             Ok(()) => cluster.is_none_or(|cluster| {
                 is_retirement_known(snapshot.about.id, cluster, &snapshot.membership)
             }),
-            Err(MustStay::Agreeing) => false,
-            Err(_) => true,
+            Err(reason) => !reason.is_pending(),
         }
     };
     timeout(RETIREMENT_TIMEOUT, handle.wait_for(is_decided))

@@ -50,6 +50,14 @@ pub(crate) async fn get(State(api): State<Api>, uri: Uri) -> Result<Response, Pr
     let render = || evaluate(&api, check, snapshot, report, is_draining);
     let body = api.shared.response_cache.try_get(key, render)?;
 
+    if !check.is_readiness()
+        && let Err(reason) = api.handle.recheck_copies(snapshot).await
+    {
+        return Err(Problem::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            reason.to_string(),
+        ));
+    }
     Ok(([(CONTENT_TYPE, "text/plain; charset=utf-8")], body.bytes()).into_response())
 }
 

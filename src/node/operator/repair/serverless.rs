@@ -129,7 +129,14 @@ pub(super) async fn change(
                 ..response(VoterChangeStatus::Plan, plan.text)
             })
         }
-        Some(given) if given == ticket => execute(handle, plan).await,
+        Some(given) if given == ticket => {
+            let full = &snapshot.roster.list.full;
+            if plan.predecessor.is_some_and(|id| full.contains(&id)) && !request.i_will_lose_data {
+                let rechecked = handle.recheck_copies(snapshot).await;
+                rechecked.map_err(|reason| Problem::conflict(&reason))?;
+            }
+            execute(handle, plan).await
+        }
         Some(_) => Err(Problem::conflict(
             &"the voters have changed since that plan: request a new one",
         )),

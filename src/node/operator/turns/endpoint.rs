@@ -8,7 +8,6 @@ use axum::{
 };
 use chronik_core::{
     node::Role,
-    succession::MustStay,
     turn::{self, Ask, HostTurn, Purpose, RestartFacts, RestartRefusal, RestartResponse},
 };
 use chronik_os::clock::now;
@@ -315,7 +314,7 @@ fn describe(handle: &Handle, server: Server, own: &HostTurn, state: turn::State)
         turn::State::Waiting if !server.has_driver => {
             let reason = seat_turn::check(&handle.snapshot()).err();
             reason
-                .filter(|reason| *reason != MustStay::Agreeing)
+                .filter(|reason| !reason.is_pending())
                 .map(|reason| reason.to_string())
         }
         // The verdict is the planner's published assessment of the cluster. The other reasons are among its findings.

@@ -1,10 +1,7 @@
 //! Handles `PUT /v1/server/launch`, where `exec` reports how it has started the server, and receives restart requests.
 
 use axum::{body::Body, extract::State, http::HeaderMap, response::Response};
-use chronik_core::{
-    succession::MustStay,
-    turn::{self, Until},
-};
+use chronik_core::turn::{self, Until};
 use chronik_os::clock::now;
 use chronik_rules::status::Code;
 
@@ -91,7 +88,7 @@ fn release_outdated_turn(api: &Api, launch: u32) {
             .shared
             .depends_on(snapshot.about.id, &snapshot.membership)
     } else {
-        seat_turn::check(&snapshot).is_err_and(|reason| reason != MustStay::Agreeing)
+        seat_turn::check(&snapshot).is_err_and(|reason| !reason.is_pending())
     };
     if launch_to_end != launch || is_needed {
         endpoint::release(&api.handle, Some(&ask.owner));

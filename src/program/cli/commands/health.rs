@@ -2,11 +2,14 @@
 
 use std::time::Duration;
 
+use chronik_core::{string_enum::StringEnum as _, succession::RECHECK_TIMEOUT};
 use chronik_node::api::{
     self,
     health::{HealthCheck, HealthEvidence},
+    status::ClusterStatus,
 };
 use clap::Args;
+use hyper::StatusCode;
 
 use super::members::enum_parser;
 use crate::cli::{
@@ -37,7 +40,7 @@ pub(crate) async fn run(args: HealthArgs, output: &mut Output<'_>) -> Result<Out
         return Ok(Outcome::Done);
     };
 
-    match fetch_evidence(&client).await?.check(what) {
+    match evaluate(&client, what).await?.result {
         Ok(passed) => {
             writeln!(output.out, "{passed}")?;
             Ok(Outcome::Done)
@@ -49,8 +52,38 @@ pub(crate) async fn run(args: HealthArgs, output: &mut Output<'_>) -> Result<Out
     }
 }
 
+/// The result of a health check, and the status from which it follows.
+pub(super) struct Evaluation {
+    pub(super) result: Result<&'static str, Vec<String>>,
+    pub(super) status: ClusterStatus,
+}
+
+pub(super) async fn evaluate(
+    client: &Client,
+    what: HealthCheck,
+) -> Result<Evaluation, ClientError> {
+    let evidence = fetch_evidence(client).await?;
+    let mut result = evidence.check(what);
+    let status = evidence.status;
+
+    // The status has the last results of the endpoint checks. The route has them run again.
+    if result.is_ok() && !what.is_readiness() && status.copies.is_some() {
+        let path = format!("/v1/health?for={}", what.word());
+        match client.get(&path, RECHECK_TIMEOUT).await {
+            Ok(_) => {}
+            Err(ClientError::Refused { detail, status, .. })
+                if status == StatusCode::SERVICE_UNAVAILABLE =>
+            {
+                result = Err(vec![detail]);
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(Evaluation { result, status })
+}
+
 /// Collects from the agent what the health conditions are judged on.
-pub(super) async fn fetch_evidence(client: &Client) -> Result<HealthEvidence, ClientError> {
+async fn fetch_evidence(client: &Client) -> Result<HealthEvidence, ClientError> {
     let client = client.clone().with_keep_alive(&KeepAlive::default());
 
     // A peek does not make the agent record that the server has been given its bootstrap decision.

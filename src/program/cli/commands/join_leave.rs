@@ -2,7 +2,12 @@
 
 use std::{io, time::Duration};
 
-use chronik_core::{escape::shown, mode::VoterSource, node::NodeId, succession::HANDOVER_TIMEOUT};
+use chronik_core::{
+    escape::shown,
+    mode::VoterSource,
+    node::NodeId,
+    succession::{HANDOVER_TIMEOUT, RECHECK_TIMEOUT},
+};
 use chronik_node::{
     api::{self, statefulset::StatefulSetStatus},
     config::parse_value::{SeedAddr, seed_addr},
@@ -182,13 +187,15 @@ pub(crate) async fn leave(
         }
     }
 
-    // A handover can outlast the usual timeout.
+    // A handover, or the other hosts' checks, can outlast the usual timeout.
     let path = if vote.can_retire {
         "/v1/leave/for-good"
     } else {
         "/v1/leave"
     };
-    client.post_within(path, HANDOVER_TIMEOUT).await?;
+    client
+        .post_within(path, HANDOVER_TIMEOUT + RECHECK_TIMEOUT)
+        .await?;
     writeln!(output.out, "the agent has left and is stopping")?;
     if vote.can_retire {
         writeln!(

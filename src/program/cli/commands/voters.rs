@@ -420,7 +420,7 @@ impl<'a> VoterChangeSession<'a> {
             i_will_lose_data: self.i_will_lose_data,
         };
         self.client
-            .post(&format!("/v1/voters/{}", self.operation), &request)
+            .post_slow(&format!("/v1/voters/{}", self.operation), &request)
             .await
     }
 

@@ -6,7 +6,7 @@ use chronik_core::escape::shown;
 use chronik_node::api::{self, health::HealthCheck, status::ClusterStatus};
 use clap::Args;
 
-use super::health::fetch_evidence;
+use super::health::evaluate;
 use crate::cli::{
     api_flags::ApiFlags,
     client::{Client, ClientError, RawApiResponse},
@@ -115,9 +115,11 @@ async fn poll_health(
     waiting: &mut WaitProgress<'_, '_>,
 ) -> Result<(&'static str, ClusterStatus), ClientError> {
     loop {
-        let evidence = waiting.retry(async || fetch_evidence(client).await).await?;
-        match evidence.check(check) {
-            Ok(passed) => return Ok((passed, evidence.status)),
+        let evaluation = waiting
+            .retry(async || evaluate(client, check).await)
+            .await?;
+        match evaluation.result {
+            Ok(passed) => return Ok((passed, evaluation.status)),
             Err(problems) => waiting.set_reason(problems.join("; ")),
         }
         waiting

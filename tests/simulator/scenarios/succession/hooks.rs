@@ -389,6 +389,9 @@ impl Refresh {
         };
         let machine = self.group.cluster.world.machine_mut(index).unwrap();
         machine.set_tag(ReservedTag::Checks, Some(result), now);
+        if result != "data=failing" {
+            machine.handle_passed_checks(now, now);
+        }
 
         match host.disk {
             Disk::Empty => {

@@ -181,7 +181,7 @@ impl WebHost {
             return;
         }
 
-        self.check_starts_at = OwnCheck::next_start(self.check_starts_at);
+        self.check_starts_at = OwnCheck::next_start(self.check_starts_at, None);
         if let Some(state) = self.own_check.handle_result(has_passed)
             && state != self.state
         {

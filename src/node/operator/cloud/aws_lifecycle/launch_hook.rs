@@ -45,11 +45,12 @@ async fn complete(handle: &Handle, hook: &str, has_driver: bool) {
     let mut had_passed = false;
     let mut interval = INTERVAL;
     loop {
-        let evidence = health_evidence(handle, &handle.snapshot());
+        let snapshot = handle.snapshot();
+        let evidence = health_evidence(handle, &snapshot);
         // If the agent manages a server, the check counts only once the voters are known.
         let is_polled = evidence.voters.is_some() || !has_driver;
         let passes = is_polled && evidence.check(HealthCheck::CaughtUp).is_ok();
-        let is_ready = had_passed && passes;
+        let is_ready = had_passed && passes && handle.recheck_copies(&snapshot).await.is_ok();
         had_passed = passes;
 
         let result = Box::pin(step(hook, is_ready)).await;
