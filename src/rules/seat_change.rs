@@ -40,7 +40,7 @@ pub struct Plan {
 pub enum Refusal {
     #[error("{0} is not a voter: `chronik-agent status` lists the voters")]
     NoVoter(String),
-    #[error("{0} is alive: run `chronik-agent leave` on it first")]
+    #[error("{0} is alive: run `chronik-agent leave --for-good` on it instead")]
     Alive(String),
     #[error(
         "no host is waiting to take the place of {0}: start an agent with the role `server` on a \

@@ -33,10 +33,10 @@ pub enum MustStay {
     #[error("too few other hosts have a complete copy of the data: {0}")]
     CopyNeeded(Incomplete),
     #[error(
-        "this host may have the last complete copy, because nothing shows that the other servers have caught up: \
-         give their agents an --endpoint-check with the option `copy`, as own-server.md describes"
+        "too few other copies are known to be complete, because nothing shows that the server on {0} has caught up: \
+         give every agent an --endpoint-check with the option `copy`, as own-server.md describes"
     )]
-    CopiesUnchecked,
+    CopiesUnchecked(DisplayList<String>),
     #[error("one host goes at a time, and {0}")]
     OtherGoing(Incomplete),
     #[error(
@@ -130,8 +130,11 @@ impl Copies {
         if let Some(gap) = self.gap(host.id) {
             self.check_gap(host, going, gap)?;
         }
-        if going == Going::Permanently && !others().any(|other| other.is_certain) {
-            return Err(MustStay::CopiesUnchecked);
+        let certain = others().filter(|other| other.is_certain).count();
+        if going == Going::Permanently && certain <= self.wanted / 2 {
+            let unchecked = others().filter(|other| other.is_complete() && !other.is_certain);
+            let names = unchecked.map(|other| other.name.clone());
+            return Err(MustStay::CopiesUnchecked(DisplayList(names.collect())));
         }
         Ok(())
     }
@@ -239,6 +242,10 @@ mod tests {
         let empty = || Incomplete::Empty(DisplayList(vec!["1".to_owned()]));
         let failing = || Incomplete::Failing("1".to_owned());
         let refused = || Incomplete::Refused("1".to_owned());
+        let unchecked = |names: &[&str]| {
+            let names = names.iter().map(ToString::to_string).collect();
+            Err(MustStay::CopiesUnchecked(DisplayList(names)))
+        };
         let both = |result: Result<(), MustStay>| [result.clone(), result];
 
         for (seats, expected) in [
@@ -259,11 +266,12 @@ mod tests {
             ("+cc++", both(Err(MustStay::CopyNeeded(failing())))),
             ("+t+++", both(Err(MustStay::OtherGoing(in_turn())))),
             ("el+++", both(Err(MustStay::OtherGoing(leaving())))),
-            ("+p+", both(Ok(()))),
+            ("+p+++", both(Ok(()))),
+            ("+p+", [Ok(()), unchecked(&["1"])]),
             ("epp", both(Ok(()))),
-            ("+pp", [Ok(()), Err(MustStay::CopiesUnchecked)]),
-            ("ppp", [Ok(()), Err(MustStay::CopiesUnchecked)]),
-            ("+dppp", [Ok(()), Err(MustStay::CopiesUnchecked)]),
+            ("+pp", [Ok(()), unchecked(&["1", "2"])]),
+            ("ppp", [Ok(()), unchecked(&["1", "2"])]),
+            ("+dp++", [Ok(()), unchecked(&["2"])]),
             ("+e+++", [Ok(()), Err(MustStay::OtherGoing(empty()))]),
             (
                 "+_+++",

@@ -97,7 +97,7 @@ pub(crate) async fn leave_for_good(State(api): State<Api>) -> Result<Response, P
         .ok();
 
     if let Err(reason) = answer {
-        let remedy = if reason == MustStay::CopiesUnchecked {
+        let remedy = if matches!(reason, MustStay::CopiesUnchecked(_)) {
             ""
         } else {
             ": repeat the command once `chronik-agent health --for caught-up` passes"

@@ -1,5 +1,7 @@
 //! A launcher reports a copy from its first file. No host gives up its seat on the strength of such a copy alone.
 
+use std::assert_matches;
+
 use chronik_core::{
     membership::ReservedTag,
     succession::{DataIdentity, Going, MustStay, NoPeers, SeatReport},
@@ -7,6 +9,7 @@ use chronik_core::{
 
 use super::{
     FOUNDERS, SECOND,
+    data::pass_checks,
     defaults::list_only_running_hosts,
     group::Group,
     seats::{Data, appoint, creates, default_group, look, reinstall_agents, send, server_report},
@@ -49,8 +52,26 @@ fn no_host_goes_permanently_on_the_creators_copy_alone() {
     let group = copying_group();
 
     for host in FOUNDERS {
-        assert_eq!(may_go(&group, host), Err(MustStay::CopiesUnchecked));
+        assert_matches!(may_go(&group, host), Err(MustStay::CopiesUnchecked(_)));
     }
+}
+
+/// The server without a check may have stopped, which would leave a single copy.
+#[test]
+fn no_host_goes_permanently_while_only_one_other_copy_is_checked() {
+    let mut group = copying_group();
+    group
+        .cluster
+        .world
+        .drive_machine(JOINERS[0], |machine, now| {
+            machine.set_tag(ReservedTag::Checks, Some("db=passing,copy"), now)
+        });
+    group.run_for(3 * SECOND);
+
+    assert_matches!(may_go(&group, CREATOR), Err(MustStay::CopiesUnchecked(_)));
+    pass_checks(&mut group);
+    group.run_for(3 * SECOND);
+    assert_eq!(may_go(&group, CREATOR), Ok(()));
 }
 
 #[test]
@@ -68,7 +89,7 @@ fn copy_is_no_more_certain_after_its_agent_has_lost_its_state() {
             }
         }
 
-        assert_eq!(may_go(&group, CREATOR), Err(MustStay::CopiesUnchecked));
+        assert_matches!(may_go(&group, CREATOR), Err(MustStay::CopiesUnchecked(_)));
     }
 }
 

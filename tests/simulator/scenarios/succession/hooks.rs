@@ -59,7 +59,10 @@ fn last_certain_copy_stays_while_the_others_have_only_a_plain_check() {
         assert_eq!(refresh.run(), Err(Violation::Stuck), "seed {seed}");
         let is_held = |index| {
             let list = &refresh.group.cluster.world.machine(index).roster().list;
-            list.check_going(Going::Permanently) == Err(MustStay::CopiesUnchecked)
+            matches!(
+                list.check_going(Going::Permanently),
+                Err(MustStay::CopiesUnchecked(_))
+            )
         };
         assert!(refresh.hosts.keys().copied().any(is_held), "seed {seed}");
     }
