@@ -167,6 +167,43 @@ fn servers_that_have_just_stopped_do_not_count_as_copies() {
 }
 
 #[test]
+fn servers_that_stop_during_the_drain_hold_the_turn_back() {
+    let (founders, server) = start_checked_founders();
+    let [first, ..] = &founders;
+    let _dirs = create_cluster(founders.each_ref());
+    wait_for_health(first, "caught-up", 200);
+    let http = first.http_flag();
+    let drain = thread::spawn(move || run(["drain", &http]));
+
+    poll_until(TIMEOUT, || {
+        let status = first.get("/v1/status").body;
+        status.contains("host_draining").then_some(()).ok_or(status)
+    });
+    drop(server);
+
+    let refused = drain.join().unwrap();
+    assert!(refused.stderr.contains("is not drained"), "{refused:?}");
+}
+
+#[test]
+fn drain_of_another_turn_is_not_cancelled() {
+    let (founders, _server) = start_checked_founders();
+    let [first, ..] = &founders;
+    let _dirs = create_cluster(founders.each_ref());
+    wait_for_health(first, "caught-up", 200);
+    assert_succeeds(first, "maintenance acquire");
+
+    let refused = run_cli_on(first, "drain --cancel");
+
+    assert!(
+        refused.stderr.contains("maintenance release"),
+        "{refused:?}"
+    );
+    assert_succeeds(first, "maintenance release");
+    assert_succeeds(first, "drain --cancel");
+}
+
+#[test]
 fn stopped_host_is_not_replaced_on_copies_that_have_just_stopped() {
     let (mut founders, server) = start_checked_founders();
     let _dirs = create_cluster(founders.each_ref());

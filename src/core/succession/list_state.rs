@@ -75,6 +75,17 @@ impl ListState {
         }
     }
 
+    /// Checks that this host may take a turn. Once that has a drain, the other copies must pass again after its end.
+    ///
+    /// # Errors
+    /// Fails with the reason for it to stay.
+    pub fn check_turn(&self, drained_at: Option<Instant>) -> Result<(), MustStay> {
+        self.check_going(Going::Temporarily)?;
+
+        let holders = Vec::from_iter(self.copies.checked().cloned());
+        drained_at.map_or(Ok(()), |since| self.check_again(&holders, since))
+    }
+
     /// Checks that these `holders`, which had checked copies at `since`, have all passed checks that began later.
     ///
     /// # Errors

@@ -112,13 +112,11 @@ impl Rechecks {
             self.sent.clear();
             return;
         };
-        self.sent.retain(|holder, _| checked.contains(holder));
+        let mut awaited = checked.to_vec();
+        awaited.retain(|holder| !has_answered(&self.rechecked, *holder, since));
+        self.sent.retain(|holder, _| awaited.contains(holder));
 
-        for &holder in checked {
-            if has_answered(&self.rechecked, holder, since) {
-                continue;
-            }
-
+        for holder in awaited {
             // An open question stays, or frequent requests could keep a slow check from answering any.
             let question = self.sent.entry(holder).or_insert_with(|| SentQuestion {
                 number: rng.next_u64(),

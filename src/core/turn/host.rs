@@ -81,6 +81,8 @@ struct Claim {
     /// The start of the stage.
     since: Instant,
     renewed_at: Instant,
+    /// True while a grant by the seats waits for the other copies to pass their checks after the drain.
+    awaits_recheck: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -155,6 +157,7 @@ impl HostTurn {
             }
         }
 
+        let is_drained = self.drained_at().is_some_and(|at| at <= now);
         let Some(claim) = &mut self.claim else {
             // A new request gets a new id, so that the grant of an earlier one does not apply to it.
             self.last_id = self.last_id.wrapping_add(1);
@@ -169,10 +172,16 @@ impl HostTurn {
         claim.ask.until = ask.until;
         claim.renewed_at = now;
 
-        let drain_time = self.drain_time.unwrap_or(DEFAULT_DRAIN_TIME);
-        if claim.stage == Stage::Draining && now >= claim.since + drain_time {
+        if is_drained && !claim.awaits_recheck {
             claim.enter(Stage::Running(Restarted::Nothing), now);
         }
+    }
+
+    /// Returns the end of the drain time, from the grant until the owner has been told of it.
+    pub fn drained_at(&self) -> Option<Instant> {
+        let claim = self.claim.as_ref()?;
+        let drain_time = self.drain_time.unwrap_or(DEFAULT_DRAIN_TIME);
+        (claim.stage == Stage::Draining).then(|| claim.since + drain_time)
     }
 
     pub fn is_granted(&self, owner: &str) -> bool {
@@ -261,7 +270,9 @@ impl HostTurn {
         }
     }
 
-    /// Takes the place of a planner, on a host without a driver. `may_go` is true once the voters have marked its seat.
+    /// Takes the place of a planner, on a host without a driver. `may_go` is true once the voters have marked its seat,
+    /// and the other copies have passed their checks since any [`Self::drained_at`].
+    ///
     /// The turn lasts until it is released and the server is up.
     pub fn observe_seat(
         &mut self,
@@ -272,11 +283,11 @@ impl HostTurn {
         now: Instant,
     ) {
         self.expire(now);
-        if let Some(claim) = &mut self.claim
-            && claim.is_waiting()
-            && may_go
-        {
-            claim.enter(Stage::Draining, now);
+        if let Some(claim) = &mut self.claim {
+            claim.awaits_recheck = claim.is_waiting() || !may_go;
+            if claim.is_waiting() && may_go {
+                claim.enter(Stage::Draining, now);
+            }
         }
 
         let ledger = match self.claim.as_ref().filter(|claim| !claim.is_waiting()) {
@@ -429,6 +440,7 @@ impl Claim {
             stage,
             since: now,
             renewed_at: now,
+            awaits_recheck: false,
         }
     }
 

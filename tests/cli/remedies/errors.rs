@@ -57,6 +57,10 @@ fn coverage_table() -> Vec<(&'static str, MessageCoverage)> {
             "this host is drained, and keeps its turn",
             Test("drained_server_keeps_the_turn_until_the_drain_is_cancelled"),
         ),
+        (
+            "a maintenance turn drains this host until it ends",
+            Test("drain_of_another_turn_is_not_cancelled"),
+        ),
         ("has no seat yet: see", Informational),
         ("mount the right volume, or see", Informational),
         (
@@ -135,7 +139,7 @@ fn coverage_table() -> Vec<(&'static str, MessageCoverage)> {
         ),
         ("is not a live agent with the role `server`", Informational),
         (
-            "is alive: run `chronik-agent leave` on it first",
+            "is alive: run `chronik-agent leave --for-good` on it instead",
             succeeded(),
         ),
         ("the voters have not changed, because", succeeded()),

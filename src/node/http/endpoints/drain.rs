@@ -34,24 +34,30 @@ const CONTACT_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Number of failed members that a warning names.
 const MAX_NAMES: usize = 5;
 
-/// Responds to a drain once clients have had `--drain-time` to leave. The drain stays in effect after a 503, which means
-/// that the other members may not know of it yet.
-pub(crate) async fn respond(api: &Api, draining: bool) -> Result<Response, Problem> {
+/// Drains this host, and responds once clients have had `drain_time` to leave. The drain stays in effect after a 503, which
+/// means that the other members may not know of it yet.
+pub(crate) async fn begin(api: &Api, drain_time: Duration) -> Result<Response, Problem> {
+    let draining = true;
     let mut warnings = Vec::from_iter(set_draining(api, draining).await?);
     let announced_at = wait_for_announcement(&api.handle, draining).await?;
 
-    if draining {
-        require_current_lists(&api.handle)?;
-        let drain_time = api.shared.configuration.now().config.drain_time();
-        wait_for_clients(&api.handle, announced_at, drain_time).await?;
-        warnings.extend(failed_members_warning(&api.handle.snapshot()));
-    }
+    require_current_lists(&api.handle)?;
+    wait_for_clients(&api.handle, announced_at, drain_time).await?;
+    warnings.extend(failed_members_warning(&api.handle.snapshot()));
+    Ok(ok_response(json(&DrainResponse { draining, warnings })))
+}
+
+/// Puts this host back into service, and responds once that is announced.
+pub(crate) async fn end(api: &Api) -> Result<Response, Problem> {
+    let draining = false;
+    let warnings = Vec::from_iter(set_draining(api, draining).await?);
+    wait_for_announcement(&api.handle, draining).await?;
     Ok(ok_response(json(&DrainResponse { draining, warnings })))
 }
 
 /// Stores the change and passes it to the event loop. A failed write gives only a warning, because a broken disk is a
 /// reason to drain a host.
-async fn set_draining(api: &Api, is_draining: bool) -> Result<Option<String>, Stopped> {
+pub(crate) async fn set_draining(api: &Api, is_draining: bool) -> Result<Option<String>, Stopped> {
     let state_dir = api.shared.configuration.now().config.state_dir.clone();
     let channels = api.handle.channels.clone();
     let permit = api.shared.drain_writer.clone().acquire_owned().await;

@@ -4,8 +4,12 @@ use std::time::Duration;
 
 use axum::{body::Body, extract::State, http::HeaderMap, response::Response};
 use chronik_core::{mode::ServerSigns, turn::Until};
+use chronik_os::clock::now;
 
-use super::endpoint::{self, DRAIN_OWNER};
+use super::{
+    endpoint::{self, DRAIN_OWNER},
+    seat_turn,
+};
 use crate::{
     api::{drain::DrainRequest, maintenance::TurnRequest},
     http::{endpoints::drain, request::body::read_json, response::problem::Problem, state::Api},
@@ -23,11 +27,46 @@ pub(crate) async fn post(
     let _permit = api.acquire_long_poll_permit()?;
 
     if !draining {
-        endpoint::release(&api.handle, Some(DRAIN_OWNER));
+        return cancel(&api).await;
+    }
+
+    let mut drain_time = api.shared.configuration.now().config.drain_time();
+    if api.handle.operator.turns.turn().is_granted(DRAIN_OWNER) {
+        require_other_copies(&api)?;
     } else if has_server(&api) {
         take_turn(&api).await?;
+        // A seat's turn has waited for the clients since its ballot, and has then checked the other copies.
+        let snapshot = api.handle.snapshot();
+        let copies = &snapshot.roster.list.copies;
+        if copies.holder(snapshot.about.id).is_some() {
+            drain_time = Duration::ZERO;
+        }
     }
-    drain::respond(&api, draining).await
+    drain::begin(&api, drain_time).await
+}
+
+async fn cancel(api: &Api) -> Result<Response, Problem> {
+    endpoint::release(&api.handle, Some(DRAIN_OWNER));
+
+    let turn = api.handle.operator.turns.turn();
+    if api.shared.driver.is_none() && turn.is_draining(now()) {
+        drain::set_draining(api, false).await?;
+        return Err(Problem::conflict(
+            &"a maintenance turn drains this host until it ends: \
+              if its command is gone, run `chronik-agent maintenance release`",
+        ));
+    }
+    drain::end(api).await
+}
+
+/// Fails if the cluster has come to need this host's server since it was drained.
+fn require_other_copies(api: &Api) -> Result<(), Problem> {
+    match seat_turn::check(&api.handle.snapshot()) {
+        Err(reason) if !reason.is_pending() => Err(Problem::conflict(&format!(
+            "this host stays drained, but do not stop its server, because {reason}"
+        ))),
+        Ok(()) | Err(_) => Ok(()),
+    }
 }
 
 /// Takes this host's turn until the drain is cancelled. Fails if it would have to wait.

@@ -440,7 +440,9 @@ mod tests {
             ask(&api, "patching").unwrap();
             let drain_began = now() - Duration::from_secs(5);
             operator.turns.turn.update(|turn| {
-                turn.observe_seat(fixture::id(1), "node-1", true, true, drain_began);
+                for at in [drain_began, now()] {
+                    turn.observe_seat(fixture::id(1), "node-1", true, true, at);
+                }
                 let is_server_needed = false;
                 turn.request(turn.ask().cloned().unwrap(), is_server_needed, now());
             });

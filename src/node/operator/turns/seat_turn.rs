@@ -31,11 +31,17 @@ pub(crate) async fn watch(handle: Handle) {
         if turns.turn().needs_seat_marked()
             && let Some(me) = snapshot.myself()
         {
-            let may_go = check(&snapshot).is_ok();
             let is_server_up = !check_results::has_failing_check(me);
+            let mut needs_recheck = false;
             turns.turn.update(|turn| {
+                let drained_at = turn.drained_at();
+                let may_go = snapshot.roster.list.check_turn(drained_at).is_ok();
+                needs_recheck = !may_go && drained_at.is_some_and(|at| at <= now());
                 turn.observe_seat(me.id, me.name.as_str(), may_go, is_server_up, now())
             });
+            if needs_recheck {
+                handle.request_recheck();
+            }
         }
 
         let turn = turns.turn();

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use chronik_core::{
     membership::{ReservedTag, check_results::CheckState},
     succession::{Going, Holder, Incomplete, MustStay},
+    turn::{Ask, DEFAULT_DRAIN_TIME, HostTurn, Purpose, Until},
     view::own_check::{DEFAULT_TIMEOUT, OwnCheck},
 };
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
@@ -46,6 +47,31 @@ fn check_catches_each_mutant() {
             assert!((0..64).any(is_granted), "{mutant:?}, {request:?}");
         }
     }
+}
+
+#[test]
+fn turn_is_not_granted_if_a_server_fails_during_the_drain() {
+    for seed in 0..seed_count::scaled(16) {
+        assert!(
+            !is_granted_after_drain(seed, State::Stopped, None),
+            "seed {seed}"
+        );
+        assert!(
+            !is_granted_after_drain(seed, State::Hung, None),
+            "seed {seed}"
+        );
+        assert!(
+            is_granted_after_drain(seed, State::Serving, None),
+            "seed {seed}"
+        );
+    }
+}
+
+#[test]
+fn check_catches_a_turn_that_rests_on_answers_from_before_the_drain() {
+    let mutant = Some(Mutant::IgnoresDrain);
+
+    assert!((0..16).any(|seed| is_granted_after_drain(seed, State::Stopped, mutant)));
 }
 
 #[test]
@@ -105,6 +131,21 @@ fn host_stays_and_says_why_while_an_answer_is_missing() {
     assert!(!hosts.was_marked);
 }
 
+/// The request expires unanswered, while this host's turn goes on.
+#[test]
+fn expired_request_leaves_no_timer() {
+    let mut hosts = Hosts::new(0, None);
+    hosts.ask(Request::Go(Going::Temporarily));
+    assert_eq!(hosts.decision(), Ok(()));
+
+    hosts.check_time = 300 * SECOND;
+    hosts.ask(Request::Health);
+    hosts.run_for(70 * SECOND);
+
+    let world = &hosts.group.cluster.world;
+    assert!(world.machine(ASKER).poll_timeout() >= Some(world.now));
+}
+
 /// A large fleet does not evaluate every change of a member.
 #[test]
 fn failing_check_of_a_voter_counts_in_a_large_fleet() {
@@ -141,12 +182,50 @@ fn ask_after_failure(seed: u64, request: Request, mutant: Option<Mutant>) -> Res
     answer
 }
 
+/// Follows `maintenance run` for 20 s. Another server gets this `state` at any point of the drain.
+fn is_granted_after_drain(seed: u64, state: State, mutant: Option<Mutant>) -> bool {
+    let mut rng = StdRng::seed_from_u64(seed);
+    let mut hosts = Hosts::new(seed, mutant);
+    let lead_time = rng.random_range(2 * STEP..DEFAULT_DRAIN_TIME);
+    let mut turn = HostTurn::default();
+    let ask = Ask {
+        owner: "patching".to_owned(),
+        purpose: Purpose::Restart,
+        timeout: 900 * SECOND,
+        until: Until::Exit,
+    };
+
+    hosts.ask(Request::Go(Going::Temporarily));
+    for _ in 0..400 {
+        let world = &mut hosts.group.cluster.world;
+        let now = world.now;
+        let list = &world.machine(ASKER).roster().list;
+        turn.request(ask.clone(), list.check_turn(None).is_err(), now);
+
+        let drained_at = turn.drained_at();
+        let since = drained_at.filter(|_at| mutant != Some(Mutant::IgnoresDrain));
+        let may_go = list.check_turn(since).is_ok();
+        turn.observe_seat(world.id(ASKER), "asker", may_go, true, now);
+
+        if !may_go && drained_at.is_some_and(|at| at <= now) {
+            world.drive_machine(ASKER, |machine, now| machine.request_recheck(now, now));
+        }
+        if drained_at.is_some_and(|at| at <= now + lead_time) {
+            hosts.servers[OTHERS[0]].state = state;
+        }
+        hosts.run_for(STEP);
+    }
+    turn.is_granted(&ask.owner)
+}
+
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Mutant {
     /// An agent answers as long as its check is announced as passing.
     AnswersFromLastResult,
     /// An attempt counts from its end, although the server may have failed since it responded.
     TrustsRunningAttempt,
+    /// A turn needs no answers from after its drain.
+    IgnoresDrain,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -289,7 +368,7 @@ impl Hosts {
         let is_passing = server.result == CheckState::Passing;
         let passed = ended.filter(|attempt| attempt.passes);
         let passed_since = match self.mutant {
-            None => passed.map(|attempt| attempt.began),
+            None | Some(Mutant::IgnoresDrain) => passed.map(|attempt| attempt.began),
             Some(Mutant::TrustsRunningAttempt) => passed.map(|attempt| attempt.ends),
             Some(Mutant::AnswersFromLastResult) => is_passing.then_some(world.now),
         };
