@@ -186,6 +186,54 @@ fn servers_that_stop_during_the_drain_hold_the_turn_back() {
 }
 
 #[test]
+fn repeated_drain_checks_the_other_copies_again() {
+    let (founders, server) = start_checked_founders();
+    let [first, ..] = &founders;
+    let _dirs = create_cluster(founders.each_ref());
+    wait_for_health(first, "caught-up", 200);
+    assert_succeeds(first, "drain");
+    assert_succeeds(first, "drain");
+
+    drop(server);
+    let refused = run_cli_on(first, "drain");
+
+    assert!(
+        refused.stderr.contains("do not stop its server"),
+        "{refused:?}"
+    );
+}
+
+#[test]
+fn repeated_acquire_that_times_out_keeps_the_turn() {
+    let (founders, server) = start_checked_founders();
+    let [first, ..] = &founders;
+    let _dirs = create_cluster(founders.each_ref());
+    wait_for_health(first, "caught-up", 200);
+    assert_succeeds(first, "maintenance acquire");
+
+    drop(server);
+    wait_for_status(first, "0 of 3 present", "an endpoint check");
+    let refused = run_cli_on(first, "maintenance acquire --wait 1s");
+
+    assert!(refused.stderr.contains("may now depend"), "{refused:?}");
+    assert_eq!(first.get("/v1/maintenance/turn").json()["state"], "granted");
+}
+
+#[test]
+fn turn_of_a_spare_ends_although_its_server_cannot_start() {
+    let (founders, _server) = start_checked_founders();
+    let _dirs = create_cluster(founders.each_ref());
+    let check = [
+        "--endpoint=data=127.0.0.1:1",
+        "--endpoint-check=data=tcp copy=true",
+    ];
+    let spare = start_spare_with(&founders[0], &check);
+    wait_for_health(&spare, "caught-up", 200);
+
+    assert_succeeds(&spare, "maintenance run --wait 20s --timeout 20s -- true");
+}
+
+#[test]
 fn drain_of_another_turn_is_not_cancelled() {
     let (founders, _server) = start_checked_founders();
     let [first, ..] = &founders;
@@ -1001,11 +1049,15 @@ fn wait_for_health(agent: &AgentProcess, condition: &str, status: u16) {
 }
 
 fn start_spare(seed: &AgentProcess) -> AgentProcess {
+    start_spare_with(seed, &[])
+}
+
+fn start_spare_with(seed: &AgentProcess, more: &[&str]) -> AgentProcess {
     let (binds, _) = addrs(1);
     let myself = seed.get("/v1/self").json();
     let seed = myself["addr"].as_str().unwrap();
 
-    let flags = ["--bootstrap-expect", "3", "--retry-join", seed];
+    let flags = [&["--bootstrap-expect", "3", "--retry-join", seed], more].concat();
     start("spare", &binds[0], &flags)
 }
 

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use super::{
-    host::{Ask, HostTurn, State, Until},
+    host::{Ask, HostTurn, State},
     ledger::Purpose,
 };
 
@@ -66,11 +66,11 @@ impl HostTurn {
             return RestartResponse::OtherOwner;
         }
 
-        // A client that asks again for a turn which it holds until it releases it must wait if stopping the running
-        // server could now cost the quorum, or if no verdict shows that it would not.
+        // A client that asks again for its turn must wait if stopping the running server could now cost the quorum, or if
+        // no verdict shows that it would not. After a restart of the agent, it may never have been told of the grant.
         let may_cost_quorum =
             !facts.is_server_down && (facts.lacks_verdict || facts.is_server_needed);
-        if was_granted && ask.until == Until::Released && may_cost_quorum {
+        if was_granted && may_cost_quorum {
             return RestartResponse::Suspended;
         }
 

@@ -38,7 +38,10 @@ pub(crate) async fn get(State(api): State<Api>, uri: Uri) -> Result<Response, Pr
     let assessed = api.handle.assessed_status();
     let snapshot = &assessed.snapshot;
     let report = to_api_server(&api.shared.last_report, snapshot);
-    let is_draining = api.handle.operator.turns.turn().is_draining(now());
+    // The turn of `drain` outlasts its timeout, and restarts of the server and the agent.
+    let turn = api.handle.operator.turns.turn();
+    let is_drained = turn.ask().is_some() && *api.handle.channels.is_draining.borrow();
+    let is_draining = is_drained || turn.is_draining(now());
 
     // A heartbeat and a drain expire without a new assessment.
     let is_up = report.as_ref().and_then(|report| report.up);

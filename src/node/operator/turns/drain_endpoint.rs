@@ -30,19 +30,36 @@ pub(crate) async fn post(
         return cancel(&api).await;
     }
 
-    let mut drain_time = api.shared.configuration.now().config.drain_time();
+    let drain_time = api.shared.configuration.now().config.drain_time();
     if api.handle.operator.turns.turn().is_granted(DRAIN_OWNER) {
-        require_other_copies(&api)?;
-    } else if has_server(&api) {
-        take_turn(&api).await?;
-        // A seat's turn has waited for the clients since its ballot, and has then checked the other copies.
-        let snapshot = api.handle.snapshot();
-        let copies = &snapshot.roster.list.copies;
-        if copies.holder(snapshot.about.id).is_some() {
-            drain_time = Duration::ZERO;
-        }
+        return repeat(&api, drain_time).await;
     }
-    drain::begin(&api, drain_time).await
+    if !has_server(&api) {
+        return drain::begin(&api, drain_time).await;
+    }
+
+    take_turn(&api).await?;
+    // A seat's turn has waited for the clients since its ballot, and has then checked the other copies.
+    let snapshot = api.handle.snapshot();
+    let has_seat = snapshot
+        .roster
+        .list
+        .copies
+        .holder(snapshot.about.id)
+        .is_some();
+    drain::begin(&api, if has_seat { Duration::ZERO } else { drain_time }).await
+}
+
+/// Drains a host that has its turn already. Fails if the cluster has since come to need its server.
+async fn repeat(api: &Api, drain_time: Duration) -> Result<Response, Problem> {
+    let response = drain::begin(api, drain_time).await?;
+
+    match seat_turn::check_again(&api.handle).await {
+        Ok(()) => Ok(response),
+        Err(reason) => Err(Problem::conflict(&format!(
+            "this host stays drained, but do not stop its server, because {reason}"
+        ))),
+    }
 }
 
 async fn cancel(api: &Api) -> Result<Response, Problem> {
@@ -57,16 +74,6 @@ async fn cancel(api: &Api) -> Result<Response, Problem> {
         ));
     }
     drain::end(api).await
-}
-
-/// Fails if the cluster has come to need this host's server since it was drained.
-fn require_other_copies(api: &Api) -> Result<(), Problem> {
-    match seat_turn::check(&api.handle.snapshot()) {
-        Err(reason) if !reason.is_pending() => Err(Problem::conflict(&format!(
-            "this host stays drained, but do not stop its server, because {reason}"
-        ))),
-        Ok(()) | Err(_) => Ok(()),
-    }
 }
 
 /// Takes this host's turn until the drain is cancelled. Fails if it would have to wait.

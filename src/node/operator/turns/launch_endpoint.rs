@@ -64,8 +64,9 @@ pub(crate) async fn put(
         )
     };
     let turn = api.handle.operator.turns.turn();
-    if turn.is_granted(&RestartOwner::Command.name(launch)) {
-        restart_for = Some("`maintenance restart`".to_owned());
+    let command = RestartOwner::Command.name(launch);
+    if turn.is_granted(&command) {
+        restart_for = pursue_turn(&api, command, Some("`maintenance restart`".to_owned()));
     }
     Ok(ok_response(json(&LaunchInstruction { restart_for })))
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use chronik_core::{
     membership::check_results,
     mode::VoterSource,
-    succession::{Going, MustStay},
+    succession::{Going, MustStay, RECHECK_TIMEOUT, seeks_vote},
     turn::RestartFacts,
 };
 use chronik_os::clock::now;
@@ -31,7 +31,10 @@ pub(crate) async fn watch(handle: Handle) {
         if turns.turn().needs_seat_marked()
             && let Some(me) = snapshot.myself()
         {
-            let is_server_up = !check_results::has_failing_check(me);
+            // The server of a spare cannot start, so its released turn does not wait for it.
+            let is_spare = seeks_vote(me) && snapshot.roster.list.copies.holder(me.id).is_none();
+            let is_server_up =
+                !check_results::has_failing_check(me) || (is_spare && turns.turn().ask().is_none());
             let mut needs_recheck = false;
             turns.turn.update(|turn| {
                 let drained_at = turn.drained_at();
@@ -74,6 +77,21 @@ pub(crate) fn applies(snapshot: &Snapshot) -> bool {
 /// Checks that the voters let this host stop its server.
 pub(super) fn check(snapshot: &Snapshot) -> Result<(), MustStay> {
     snapshot.roster.list.check_going(Going::Temporarily)
+}
+
+/// Checks the same for a turn that this host has already, once the other copies have passed their checks again.
+pub(super) async fn check_again(handle: &Handle) -> Result<(), MustStay> {
+    let since = handle.request_recheck();
+    let mut answer = Err(MustStay::Agreeing);
+    let is_decided = |snapshot: &Snapshot| {
+        answer = snapshot.roster.list.check_turn(Some(since));
+        !answer.as_ref().is_err_and(MustStay::is_pending)
+    };
+
+    tokio::time::timeout(RECHECK_TIMEOUT, handle.wait_for(is_decided))
+        .await
+        .ok();
+    answer
 }
 
 pub(super) fn restart_facts(snapshot: &Snapshot) -> RestartFacts {

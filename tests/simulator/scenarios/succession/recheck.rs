@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use chronik_core::{
     membership::{ReservedTag, check_results::CheckState},
     succession::{Going, Holder, Incomplete, MustStay},
-    turn::{Ask, DEFAULT_DRAIN_TIME, HostTurn, Purpose, Until},
+    turn::{Ask, DEFAULT_DRAIN_TIME, HostTurn, Purpose, RestartFacts, RestartResponse, Until},
     view::own_check::{DEFAULT_TIMEOUT, OwnCheck},
 };
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
@@ -51,27 +51,29 @@ fn check_catches_each_mutant() {
 
 #[test]
 fn turn_is_not_granted_if_a_server_fails_during_the_drain() {
-    for seed in 0..seed_count::scaled(16) {
-        assert!(
-            !is_granted_after_drain(seed, State::Stopped, None),
-            "seed {seed}"
-        );
-        assert!(
-            !is_granted_after_drain(seed, State::Hung, None),
-            "seed {seed}"
-        );
-        assert!(
-            is_granted_after_drain(seed, State::Serving, None),
-            "seed {seed}"
-        );
+    for (seed, agent) in seed_count::each_case(16, &[Agent::Runs, Agent::Restarts]) {
+        for state in [State::Stopped, State::Hung, State::Serving] {
+            let is_granted = is_granted_after_drain(seed, state, agent, None);
+
+            assert_eq!(
+                is_granted,
+                state == State::Serving,
+                "seed {seed}, {state:?}"
+            );
+        }
     }
 }
 
 #[test]
-fn check_catches_a_turn_that_rests_on_answers_from_before_the_drain() {
-    let mutant = Some(Mutant::IgnoresDrain);
+fn check_catches_a_turn_that_rests_on_earlier_answers() {
+    for (mutant, agent) in [
+        (Mutant::IgnoresDrain, Agent::Runs),
+        (Mutant::TrustsStoredTurn, Agent::Restarts),
+    ] {
+        let is_granted = |seed| is_granted_after_drain(seed, State::Stopped, agent, Some(mutant));
 
-    assert!((0..16).any(|seed| is_granted_after_drain(seed, State::Stopped, mutant)));
+        assert!((0..16).any(is_granted), "{mutant:?}");
+    }
 }
 
 #[test]
@@ -182,8 +184,8 @@ fn ask_after_failure(seed: u64, request: Request, mutant: Option<Mutant>) -> Res
     answer
 }
 
-/// Follows `maintenance run` for 20 s. Another server gets this `state` at any point of the drain.
-fn is_granted_after_drain(seed: u64, state: State, mutant: Option<Mutant>) -> bool {
+/// Follows `maintenance run` for 30 s. Another server gets this `state` at any point of the drain.
+fn is_granted_after_drain(seed: u64, state: State, agent: Agent, mutant: Option<Mutant>) -> bool {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut hosts = Hosts::new(seed, mutant);
     let lead_time = rng.random_range(2 * STEP..DEFAULT_DRAIN_TIME);
@@ -196,26 +198,46 @@ fn is_granted_after_drain(seed: u64, state: State, mutant: Option<Mutant>) -> bo
     };
 
     hosts.ask(Request::Go(Going::Temporarily));
-    for _ in 0..400 {
+    for _ in 0..600 {
         let world = &mut hosts.group.cluster.world;
         let now = world.now;
         let list = &world.machine(ASKER).roster().list;
-        turn.request(ask.clone(), list.check_turn(None).is_err(), now);
+        let facts = RestartFacts {
+            is_server_needed: list.check_turn(None).is_err(),
+            ..RestartFacts::default()
+        };
+        let is_open = turn.request_restart(&ask, facts, now) == RestartResponse::Open;
+        if turn.is_granted(&ask.owner) && (is_open || mutant == Some(Mutant::TrustsStoredTurn)) {
+            return true;
+        }
 
         let drained_at = turn.drained_at();
         let since = drained_at.filter(|_at| mutant != Some(Mutant::IgnoresDrain));
         let may_go = list.check_turn(since).is_ok();
         turn.observe_seat(world.id(ASKER), "asker", may_go, true, now);
-
         if !may_go && drained_at.is_some_and(|at| at <= now) {
             world.drive_machine(ASKER, |machine, now| machine.request_recheck(now, now));
         }
+
         if drained_at.is_some_and(|at| at <= now + lead_time) {
             hosts.servers[OTHERS[0]].state = state;
+            if agent == Agent::Restarts {
+                hosts.group.power_off(&[ASKER]);
+                hosts.group.power_on(ASKER);
+                turn = HostTurn::new(100, turn.held(), false, now);
+                hosts.ask(Request::Go(Going::Temporarily));
+            }
         }
         hosts.run_for(STEP);
     }
-    turn.is_granted(&ask.owner)
+    false
+}
+
+/// What the asking agent does when the other server fails.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Agent {
+    Runs,
+    Restarts,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -226,6 +248,8 @@ enum Mutant {
     TrustsRunningAttempt,
     /// A turn needs no answers from after its drain.
     IgnoresDrain,
+    /// A turn that was stored during its drain counts as granted.
+    TrustsStoredTurn,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -368,7 +392,9 @@ impl Hosts {
         let is_passing = server.result == CheckState::Passing;
         let passed = ended.filter(|attempt| attempt.passes);
         let passed_since = match self.mutant {
-            None | Some(Mutant::IgnoresDrain) => passed.map(|attempt| attempt.began),
+            None | Some(Mutant::IgnoresDrain | Mutant::TrustsStoredTurn) => {
+                passed.map(|attempt| attempt.began)
+            }
             Some(Mutant::TrustsRunningAttempt) => passed.map(|attempt| attempt.ends),
             Some(Mutant::AnswersFromLastResult) => is_passing.then_some(world.now),
         };

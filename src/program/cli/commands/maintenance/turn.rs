@@ -98,7 +98,16 @@ pub(super) async fn acquire(
     output: &mut Output<'_>,
 ) -> Result<Outcome, CliError> {
     let request = args.request("maintenance acquire".to_owned(), Until::Released);
-    await_grant(&args.at.client()?, &request, args.wait, output).await
+    let client = args.at.client()?;
+    let before: TurnStatus = client.get_json(PATH).await?;
+    let was_held = before.state == State::Granted && before.owner.as_ref() == Some(&request.owner);
+
+    let waited = await_grant(&client, &request, args.wait, output).await?;
+    // The server may already have been stopped on the first answer.
+    if waited != Outcome::Done && !was_held {
+        withdraw(&client, &request).await;
+    }
+    Ok(waited)
 }
 
 /// Takes a turn in which the agent has `exec` restart the server, and waits until that is current again. The agent
@@ -117,6 +126,7 @@ pub(super) async fn restart(
     let request = args.request(RestartOwner::Command.name(launch), Until::Exit);
     let waited = await_grant(&client, &request, args.wait, output).await?;
     if waited != Outcome::Done {
+        withdraw(&client, &request).await;
         return Ok(waited);
     }
 
@@ -188,10 +198,7 @@ pub(super) async fn run(
     };
     // The wait has timed out or was interrupted, so withdraw the request without running the command.
     if waited != Outcome::Done {
-        client
-            .delete::<TurnStatus>(&release_path(&request))
-            .await
-            .ok();
+        withdraw(&client, &request).await;
         return Ok(waited.into());
     }
 
@@ -262,6 +269,14 @@ async fn end_turn(
     Ok(Outcome::Failed)
 }
 
+/// Withdraws a request that was not granted. If that fails, it lapses by itself.
+async fn withdraw(client: &Client, request: &TurnRequest) {
+    client
+        .delete::<TurnStatus>(&release_path(request))
+        .await
+        .ok();
+}
+
 /// Returns the path that releases the turn of this request's owner, and no other.
 fn release_path(request: &TurnRequest) -> String {
     with_query(PATH, [("owner", request.owner.clone())])
@@ -295,10 +310,6 @@ async fn await_grant(
         }
 
         if limit.is_some_and(|limit| now() >= start + limit) {
-            client
-                .delete::<TurnStatus>(&release_path(request))
-                .await
-                .ok();
             say(output, "the turn was not granted within --wait");
             return Ok(Outcome::TimedOut);
         }
