@@ -212,7 +212,7 @@ fn repeated_acquire_that_times_out_keeps_the_turn() {
     assert_succeeds(first, "maintenance acquire");
 
     drop(server);
-    wait_for_status(first, "0 of 3 present", "an endpoint check");
+    wait_for_status(first, "DEGRADED", "0 of 3 complete");
     let refused = run_cli_on(first, "maintenance acquire --wait 1s");
 
     assert!(refused.stderr.contains("may now depend"), "{refused:?}");
