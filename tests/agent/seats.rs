@@ -204,15 +204,15 @@ fn repeated_drain_checks_the_other_copies_again() {
 }
 
 #[test]
-fn repeated_acquire_that_times_out_keeps_the_turn() {
+fn repeated_acquire_checks_the_other_copies_again_and_keeps_the_turn() {
     let (founders, server) = start_checked_founders();
     let [first, ..] = &founders;
     let _dirs = create_cluster(founders.each_ref());
     wait_for_health(first, "caught-up", 200);
     assert_succeeds(first, "maintenance acquire");
+    assert_succeeds(first, "maintenance acquire");
 
     drop(server);
-    wait_for_status(first, "DEGRADED", "0 of 3 complete");
     let refused = run_cli_on(first, "maintenance acquire --wait 1s");
 
     assert!(refused.stderr.contains("may now depend"), "{refused:?}");

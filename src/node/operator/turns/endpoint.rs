@@ -34,7 +34,7 @@ const BODY_HINT: &str = r#"send {"owner":"patching"}"#;
 /// The owner of the turn that a drained host keeps.
 pub(super) const DRAIN_OWNER: &str = "drain";
 const DRAINED: &str = "this host is drained, and keeps its turn until `chronik-agent drain --cancel`; \
-                       its server may be stopped meanwhile";
+                       repeat the drain to learn whether its server may be stopped";
 const MAX_OWNER_BYTES: usize = 256;
 const NEEDED: &str = "this host has the turn, but the quorum may now depend on its server; see `chronik-agent status`";
 const CANCELLED: &str =
@@ -77,7 +77,7 @@ pub(crate) async fn put(
     body: Body,
 ) -> Result<Response, Problem> {
     let turn_request = read_json(&headers, body, BODY_HINT).await?;
-    let status = request(&api, turn_request)?;
+    let status = request_with_recheck(&api, turn_request).await?;
     Ok(ok_response(json(&status)))
 }
 
@@ -105,6 +105,26 @@ pub(crate) async fn delete(State(api): State<Api>, uri: Uri) -> Result<Response,
         None => release(&api.handle, owner),
     }
     Ok(ok_response(json(&status(&api))))
+}
+
+/// Like [`request`]. Without a driver, an owner that asks again for the turn that it holds until its release may be about
+/// to stop the server, so the other copies must first pass their checks again.
+pub(super) async fn request_with_recheck(
+    api: &Api,
+    turn_request: TurnRequest,
+) -> Result<TurnStatus, Problem> {
+    let turn = api.handle.operator.turns.turn();
+    let is_repeated = api.shared.driver.is_none()
+        && turn_request.until == turn::Until::Released
+        && turn.is_granted(&turn_request.owner);
+    let is_needed = is_repeated && seat_turn::check_again(&api.handle).await.is_err();
+
+    let mut status = request(api, turn_request)?;
+    if is_needed && status.state == turn::State::Granted {
+        status.state = turn::State::Waiting;
+        status.reason = Some(NEEDED.to_owned());
+    }
+    Ok(status)
 }
 
 /// Asks for the turn or renews the request, and returns its state for this owner.

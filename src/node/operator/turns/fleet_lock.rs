@@ -49,7 +49,8 @@ pub(crate) async fn lock(
     // The grant is reported only after `--drain-time`, in which clients leave the server.
     let deadline = now() + GRANT_TIMEOUT + api.shared.configuration.now().config.drain_time();
     loop {
-        let status = endpoint::request(&api, request.clone())
+        let status = endpoint::request_with_recheck(&api, request.clone())
+            .await
             .map_err(|problem| problem.for_fleet_lock("turn_refused"))?;
         if status.state == TurnState::Granted {
             return Ok(ok_response(json(&status)));
