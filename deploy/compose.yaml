@@ -9,7 +9,7 @@
 name: chronik
 
 x-agent: &agent
-  image: ${CHRONIK_AGENT_IMAGE:-localhost/chronik-agent}:${CHRONIK_AGENT_VERSION:-0.10.0}
+  image: ${CHRONIK_AGENT_IMAGE:-localhost/chronik-agent}:${CHRONIK_AGENT_VERSION:-0.11.0}
   environment: &environment
     CHRONIK_AGENT_HTTP: unix:/run/chronik-agent/agent.sock
     CHRONIK_AGENT_RETRY_JOIN: agent-1,agent-2,agent-3
@@ -27,7 +27,7 @@ x-etcd: &etcd
   build:
     context: .
     dockerfile_inline: |
-      FROM ${CHRONIK_AGENT_IMAGE:-localhost/chronik-agent}:${CHRONIK_AGENT_VERSION:-0.10.0} AS agent
+      FROM ${CHRONIK_AGENT_IMAGE:-localhost/chronik-agent}:${CHRONIK_AGENT_VERSION:-0.11.0} AS agent
       FROM quay.io/coreos/etcd:${ETCD_VERSION:-v3.5.33}
       COPY --from=agent /chronik-agent /usr/local/bin/chronik-agent
       ENTRYPOINT ["/usr/local/bin/chronik-agent", "exec"]

@@ -16,7 +16,7 @@ services:
   # Gives the server's container the `exec` command. The agent's user can write to a new volume at this path.
   copy-agent:
     <<: *container
-    image: &agent-image ${CHRONIK_AGENT_IMAGE:-localhost/chronik-agent}:${CHRONIK_AGENT_VERSION:-0.10.0}
+    image: &agent-image ${CHRONIK_AGENT_IMAGE:-localhost/chronik-agent}:${CHRONIK_AGENT_VERSION:-0.11.0}
     command: [copy-binary, /run/chronik-agent]
     read_only: true
     network_mode: none

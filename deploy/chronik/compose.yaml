@@ -13,7 +13,7 @@ x-container: &container
 
 x-agent: &agent
   <<: *container
-  image: &agent-image ${CHRONIK_AGENT_IMAGE:-localhost/chronik-agent}:${CHRONIK_AGENT_VERSION:-0.10.0}
+  image: &agent-image ${CHRONIK_AGENT_IMAGE:-localhost/chronik-agent}:${CHRONIK_AGENT_VERSION:-0.11.0}
   environment: &environment
     CHRONIK_AGENT_HTTP: unix:/run/chronik-agent/agent.sock
     CHRONIK_AGENT_RETRY_JOIN: agent-1,agent-2,agent-3

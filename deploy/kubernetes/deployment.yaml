@@ -51,7 +51,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       initContainers:
         - name: agent
-          image: localhost/chronik-agent:0.10.0
+          image: localhost/chronik-agent:0.11.0
           # A sidecar: it starts before the application, and stops after it.
           restartPolicy: Always
           args:

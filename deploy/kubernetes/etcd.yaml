@@ -9,7 +9,7 @@ metadata:
     app: etcd
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: chronik-agent
-    app.kubernetes.io/version: 0.10.0
+    app.kubernetes.io/version: 0.11.0
 spec:
   maxUnavailable: 1
   selector:
@@ -24,7 +24,7 @@ metadata:
     app: etcd
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: chronik-agent
-    app.kubernetes.io/version: 0.10.0
+    app.kubernetes.io/version: 0.11.0
   annotations:
     chronik-agent/installation: '{"auth":false,"networkPolicy":false}'
 automountServiceAccountToken: false
@@ -37,7 +37,7 @@ metadata:
     app: etcd
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: chronik-agent
-    app.kubernetes.io/version: 0.10.0
+    app.kubernetes.io/version: 0.11.0
 rules:
   # To discover the other agents.
   - {apiGroups: [""], resources: [pods], verbs: [list, watch]}
@@ -52,7 +52,7 @@ metadata:
     app: etcd
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: chronik-agent
-    app.kubernetes.io/version: 0.10.0
+    app.kubernetes.io/version: 0.11.0
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: "etcd-agent"}
 subjects:
   - {kind: ServiceAccount, name: "etcd-agent"}
@@ -66,7 +66,7 @@ metadata:
     app: etcd
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: chronik-agent
-    app.kubernetes.io/version: 0.10.0
+    app.kubernetes.io/version: 0.11.0
 spec:
   clusterIP: None
   # The servers must reach each other before any of them is ready.
@@ -88,7 +88,7 @@ metadata:
     app: etcd
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: chronik-agent
-    app.kubernetes.io/version: 0.10.0
+    app.kubernetes.io/version: 0.11.0
 spec:
   selector:
     app: "etcd"
@@ -103,7 +103,7 @@ metadata:
     app: etcd
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: chronik-agent
-    app.kubernetes.io/version: 0.10.0
+    app.kubernetes.io/version: 0.11.0
 spec:
   serviceName: "etcd"
   replicas: 3
@@ -222,7 +222,7 @@ spec:
       - args:
         - copy-binary
         - /chronik-agent-bin/chronik-agent
-        image: localhost/chronik-agent:0.10.0
+        image: localhost/chronik-agent:0.11.0
         name: copy-agent
         resources:
           limits:
@@ -274,7 +274,7 @@ spec:
           value: /etc/chronik-agent/key
         - name: CHRONIK_AGENT_METRICS
           value: 0.0.0.0:7948
-        image: localhost/chronik-agent:0.10.0
+        image: localhost/chronik-agent:0.11.0
         livenessProbe:
           failureThreshold: 6
           httpGet:

@@ -9,7 +9,7 @@ metadata:
     app: etcd
     app.kubernetes.io/instance: etcd
     app.kubernetes.io/name: chronik-agent
-    app.kubernetes.io/version: 0.10.0
+    app.kubernetes.io/version: 0.11.0
 spec:
   podSelector:
     matchLabels:

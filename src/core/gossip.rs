@@ -646,8 +646,8 @@ impl Gossip {
 
     /// Returns a member's entry, or `None` if the node is unknown or runs a release that this agent refuses.
     ///
-    /// An agent of 0.9.0 accepts such a node and relays its entry. The table keeps that entry, so that the digests
-    /// agree, but nothing else may read its tags.
+    /// An agent of the last release may accept such a node and relay its entry. The table keeps that entry, so that
+    /// the digests agree, but nothing else may read its tags.
     pub fn member(&self, id: NodeId) -> Option<Member> {
         if self.parts.members.runs_outdated_release(&id) {
             return None;

@@ -25,6 +25,7 @@ pub mod poll_schedule;
 #[expect(missing_docs, reason = "internal; some names need no comment")]
 pub mod problem_code;
 pub mod quorum;
+pub mod release;
 pub mod roster;
 pub mod server_version;
 #[expect(missing_docs, reason = "internal; some names need no comment")]

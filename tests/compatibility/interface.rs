@@ -18,7 +18,7 @@ const ENUMERATED_LABELS: [&str; 7] = [
 ];
 
 /// The flags of the last release that are gone. Each needs an upgrade step.
-const REMOVED_FLAGS: [&str; 1] = ["seed-gate"];
+const REMOVED_FLAGS: &[&str] = &[];
 
 /// Every route, field and value in a release's recorded OpenAPI document still exists, with no new demand on clients.
 #[test]

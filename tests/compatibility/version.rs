@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use chronik_core::release::OLDEST_RELEASE;
+
 use super::{directories, golden};
 
 const PAGE: &str = include_str!("../../docs/how-to/upgrade.md");
@@ -16,6 +18,13 @@ fn version_is_above_every_release() {
             "{released} is released, so raise the version {current} in Cargo.toml"
         );
     }
+}
+
+#[test]
+fn agents_before_the_last_release_are_refused() {
+    let (last, _) = releases().last().unwrap();
+
+    assert_eq!(numbers(OLDEST_RELEASE)[..2], numbers(last)[..2]);
 }
 
 /// A release that is recorded but not listed would escape the test above.

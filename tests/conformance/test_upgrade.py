@@ -12,7 +12,7 @@ from test_snapshots import add_hosts, back_up, backed_up, restore, unchanged
 from test_volumes import MOUNT, reboot_without
 
 LAST_RELEASE = subprocess.check_output([REPO / "tests/compatibility/last-release"], text=True).strip()
-REFUSED_RELEASE = "6406d0aa"
+REFUSED_RELEASE = "fb0891ba"
 STORES = REPO / "tests/golden/state/etcd-backup-store"
 
 
@@ -170,7 +170,7 @@ def test_release_before_the_last_is_refused_and_no_second_cluster_forms(new_clus
         host.commands["agent"] = f"chronik-agent --bootstrap-expect 2 --join {','.join(it.ip for it in hosts)}"
         host.start("agent")
 
-    eventually(lambda: "to 0.9.0 first" in new[0].run("chronik-agent status").text)
+    eventually(lambda: "to 0.10.0 first" in new[0].run("chronik-agent status").text)
     eventually(lambda: "incompatible agent" in callers[0].run("chronik-agent status").text)
     consistently(lambda: all(host.decision()["decision"] == "wait" for host in callers), 20)
     assert {member["name"] for member in new[0].api("/v1/members?status=alive")["members"]} == {
@@ -208,7 +208,7 @@ def test_host_that_skips_a_release_cannot_start_a_second_quorum(new_cluster):
 
     eventually(lambda: "incompatible agent has answered" in skipping.run("chronik-agent voters renew --yes").text)
     assert not skipping.api("/v1/quorum")["has_quorum"]
-    assert "to 0.9.0 first" in " ".join(skipping.api("/v1/quorum")["reasons"])
+    assert "to 0.10.0 first" in " ".join(skipping.api("/v1/quorum")["reasons"])
     assert skipping.api("/v1/status")["problems"][0]["cause"] == "incompatible_peer"
 
 

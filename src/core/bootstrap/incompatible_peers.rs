@@ -11,6 +11,7 @@ use super::{
     decision::reason::{Reason, list_format::DisplayList, wait_cause::WaitCause},
     paxos::electorate::Electorate,
 };
+use crate::release::oldest_release;
 
 /// The protocol of an incompatible peer, relative to this agent's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,7 +24,7 @@ impl PeerProtocolMismatch {
     /// Returns the action that makes the two agents compatible.
     pub(crate) fn remedy(self) -> &'static str {
         match self {
-            Self::Older => "upgrade every such agent to 0.9.0 first",
+            Self::Older => concat!("upgrade every such agent to ", oldest_release!(), " first"),
             Self::Newer => "upgrade this agent",
         }
     }
@@ -40,7 +41,7 @@ impl PeerProtocolMismatch {
 impl fmt::Display for PeerProtocolMismatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Older => "a release before 0.9.0",
+            Self::Older => concat!("a release before ", oldest_release!()),
             Self::Newer => "newer protocol version",
         })
     }

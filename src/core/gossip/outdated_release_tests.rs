@@ -1,4 +1,4 @@
-//! Tests the refusal of agents whose release is before 0.9.0.
+//! Tests the refusal of agents of a release before the last.
 
 use std::time::Instant;
 
@@ -28,8 +28,9 @@ fn only_the_last_release_and_later_ones_join() {
     for (version, joins) in [
         ("0.2.0", false),
         ("0.8.0", false),
-        ("0.9.0", true),
-        ("0.10.0-rc.1", true),
+        ("0.9.0", false),
+        ("0.10.0", true),
+        ("0.11.0-rc.1", true),
         ("1.0.0", true),
     ] {
         let now = start();
@@ -49,7 +50,7 @@ fn only_the_last_release_and_later_ones_join() {
 fn outdated_caller_is_told_to_upgrade_and_learns_no_member() {
     let now = start();
     let mut local = machine(1, now);
-    let mut caller = agent_of("0.8.0", now);
+    let mut caller = agent_of("0.9.0", now);
 
     caller.set_seeds([local.me().addr()], now);
     exchange_all(&mut caller, &mut local, now);
@@ -64,30 +65,30 @@ fn outdated_caller_is_told_to_upgrade_and_learns_no_member() {
 fn outdated_seed_gets_no_second_state_and_joins_once_it_is_upgraded() {
     let now = start();
     let mut local = machine(1, now);
-    let mut seed = agent_of("0.8.0", now);
+    let mut seed = agent_of("0.9.0", now);
     let addr = seed.me().addr();
     local.set_seeds([addr], now);
     exchange_all(&mut local, &mut seed, now);
 
-    let mut restarted = agent_of("0.8.0", now);
+    let mut restarted = agent_of("0.9.0", now);
     local.join(vec![addr], now);
     exchange_all(&mut local, &mut restarted, now);
     assert!(restarted.member(local.me().id).is_none());
     assert_eq!(mismatches(&mut local, now), [Older]);
 
-    let mut upgraded = agent_of("0.9.0", now);
+    let mut upgraded = agent_of("0.10.0", now);
     local.join(vec![addr], now);
     exchange_all(&mut local, &mut upgraded, now);
     assert!(local.member(upgraded.me().id).is_some());
     assert_eq!(mismatches(&mut local, now), []);
 }
 
-/// An agent of 0.9.0 accepts the outdated one, and passes its entry on.
+/// An agent of the last release accepts the outdated one, and passes its entry on.
 #[test]
 fn relayed_outdated_member_is_not_listed_and_gets_no_message_through() {
     let now = start();
     let mut local = machine(1, now);
-    let mut outdated = agent_of("0.8.0", now);
+    let mut outdated = agent_of("0.9.0", now);
     let id = outdated.me().id;
 
     let mut relay = machine(3, now);

@@ -42,7 +42,7 @@ const COMPATIBLE_PROTOCOLS_REPLY: &[u8] = b"\x82\x08\x82\x02\x03";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum SeedProgram {
     Older,
-    /// Speaks this protocol, but is of a release before 0.9.0.
+    /// Speaks this protocol, but is of a release before the last.
     Outdated,
     Newer,
     /// Rejects the request, but still speaks this agent's protocol.
@@ -170,7 +170,7 @@ impl SeedCheckModel {
         let wire = Wire::new(cluster.parse().unwrap(), encryption(has_key, 2));
         let mut seed_agent = gossip(2, is_keyed, now);
         if mutant != Some(Mutant::IgnoresRelease) {
-            seed_agent.claim_version("0.8.0");
+            seed_agent.claim_version("0.9.0");
         }
 
         Self {
@@ -403,8 +403,8 @@ fn wait_reason_names_incompatible_peer_until_upgraded() {
             .iter()
             .map(ToString::to_string)
             .collect();
-        let expected = "incompatible agent at 10.0.0.2:7946 (a release before 0.9.0); it may belong to a running cluster, so no \
-                        cluster is bootstrapped: upgrade every such agent to 0.9.0 first; if that peer is gone or unrelated, remove it from the \
+        let expected = "incompatible agent at 10.0.0.2:7946 (a release before 0.10.0); it may belong to a running cluster, so no \
+                        cluster is bootstrapped: upgrade every such agent to 0.10.0 first; if that peer is gone or unrelated, remove it from the \
                         seeds or run `chronik-agent bootstrap vouch --gone ADDR` (on every waiting agent if there is no gossip key)";
         assert_eq!(reasons, [expected], "gossip key: {has_gossip_key}");
 

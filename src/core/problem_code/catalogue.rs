@@ -1,6 +1,8 @@
 //! Explains the codes that are not status problems, for `docs/reference/codes.md`. A code with several uses has one
 //! entry, in the first table that applies. The test that generates the page fails if an entry is missing or unused.
 
+use crate::release::oldest_release;
+
 /// A code, its meaning and its usual fix, as Markdown.
 pub type Entry = (&'static str, &'static str, &'static str);
 
@@ -45,7 +47,7 @@ pub const REASONS: &[Entry] = &[
     ("founders_replaced", "A server was added after most initial members had been replaced",
         "Run the `bootstrap override` that `status` shows"),
     ("incompatible_peer", "Another agent is of an incompatible release, and may belong to a running cluster",
-        "Upgrade the older agent to 0.9.0 first, or remove an unrelated seed"),
+        concat!("Upgrade the older agent to ", oldest_release!(), " first, or remove an unrelated seed")),
     ("instance_unreachable", "An older instance is stopped, or drops this host's packets",
         "If it belongs to another deployment, use another tag; if to this one, start it and open the gossip port. If it has no data, run `bootstrap vouch --gone ADDR`"),
     ("join_only", "`--join-only` or `--cluster-id` is set, and the cluster has not been found",

@@ -18,6 +18,7 @@ use axum::body::{Body, HttpBody as _};
 use bytes::Bytes;
 use chronik_core::mode::VoterSource;
 use chronik_core::node::PersonName;
+use chronik_core::release::OLDEST_RELEASE;
 use chronik_node::{
     api::{self, INDEX_HEADER, bootstrap::BootstrapResponse},
     config::HttpAddr,
@@ -103,7 +104,7 @@ pub(crate) enum ClientError {
     /// The response could not be parsed: the address belongs to another program or an incompatible version.
     #[error(
         "the response from {at} to {path} is not a chronik-agent response: \
-         {error}: set the agent's address with --http, or upgrade an agent that is older than 0.9.0"
+         {error}: set the agent's address with --http, or upgrade an agent that is older than {OLDEST_RELEASE}"
     )]
     NotUnderstood {
         /// The agent's address.

@@ -1,8 +1,8 @@
 //! Protocol versions, and the recognition of agents that speak another one. `src/core/gossip/PROTOCOL.md` has the rules
 //! that later versions must follow.
 //!
-//! Releases from 0.1.1 to 0.8.0 speak protocol 2 with other rules for the same messages, so they are refused too. They
-//! are identified by the version in their signed record.
+//! Releases from 0.1.1 on speak protocol 2. Those before [`OLDEST_RELEASE`] have other rules for the same messages, so
+//! they are refused too. They are identified by the version in their signed record.
 //!
 //! Protocol 1 has the same envelopes as protocol 2 but unsigned records and messages. Its agents close the connection
 //! on a state that they cannot decode, as many other programs do, so they are identified by their response to
@@ -16,15 +16,13 @@ use super::cbor;
 use crate::{
     bootstrap::incompatible_peers::PeerProtocolMismatch,
     gossip::identity::peer::get_peer,
+    release::OLDEST_RELEASE,
     server_version::MinorVersion,
     wire::{Kind, OpenedPacket},
 };
 
 /// The version of the requests and replies that this agent speaks.
 const PROTOCOL: u32 = 2;
-
-/// The oldest release with which this agent works.
-const OLDEST_RELEASE: MinorVersion = MinorVersion { major: 0, minor: 9 };
 
 /// A request that detects agents of protocol version 1. It is an empty, unsigned bootstrap message: CBOR
 /// `[2, [sender id, ""]]`. A version 1 agent acknowledges and discards it, whereas a version 2 agent closes the
@@ -67,7 +65,8 @@ pub(crate) fn upgrade_required() -> Vec<u8> {
 
 /// Returns true if the agent `version` is of a release that this agent refuses.
 pub(crate) fn is_outdated(version: &str) -> bool {
-    MinorVersion::parse(version).is_some_and(|release| release < OLDEST_RELEASE)
+    let oldest = MinorVersion::parse(OLDEST_RELEASE).expect("the constant is a version");
+    MinorVersion::parse(version).is_some_and(|release| release < oldest)
 }
 
 /// Returns whether `response` shows that the peer's protocol version is too old or too new, or `None` if it shows
