@@ -146,6 +146,8 @@ codes! {
         "Install an accepted version";
     KeyPending = "key_pending", "Some agents have a new gossip key, which they use only once every member has it",
         "[Restart the other agents](../how-to/network.md#add-a-key-to-a-running-cluster) with that key";
+    KnownDefects = "known_defects", "This version of Chronik is known to lose acknowledged messages",
+        "[Upgrade Chronik](../servers/chronik.md#upgrade-chronik)";
     LeaderAgentDown = "leader_agent_down", "The leader has no agent. Usually the `cause` of `agent_down`",
         "Start that agent";
     LeavePending = "leave_pending", "This host has asked to leave permanently, but its server cannot be removed yet",

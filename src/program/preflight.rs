@@ -48,6 +48,8 @@ pub(crate) fn check_files(config: &Config) -> FileProblems {
             &config.member.endpoint_checks,
         ));
 
+    problems.errors.extend(check_running_server(config).err());
+
     // The store is tried only if its keys are usable.
     let backup =
         check_backup_key(config).and_then(|()| check_backup_store(config, &mut problems.warnings));
@@ -95,6 +97,19 @@ pub(crate) fn check_files(config: &Config) -> FileProblems {
         }
     }
     problems
+}
+
+/// Fails if a local server runs that the agent does not work with, so that an upgrade ends before it stops anything.
+pub(crate) fn check_running_server(config: &Config) -> Result<(), String> {
+    let server = config.server.as_ref();
+    let Some(guard) = server.and_then(|server| server.start_guard(&config.server_tls)) else {
+        return Ok(());
+    };
+
+    match chronik_servers::block_on(guard.unsupported_server()) {
+        Ok(Some(reason)) => Err(format!("--server: {reason}")),
+        Ok(None) | Err(_) => Ok(()),
+    }
 }
 
 /// Checks that the server can be backed up if `--backup` is set, and returns `Ok(None)` if there is no problem. Earlier

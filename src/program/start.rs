@@ -67,6 +67,10 @@ fn run_agent(options: Options, unit_warnings: &[String]) -> ExitCode {
         return fail(&error, EXIT_USAGE);
     }
 
+    if let Err(error) = preflight::check_running_server(&config) {
+        return fail(&error, EXIT_USAGE);
+    }
+
     // The agent sets the mode of each of its files and sockets. The umask covers any that a library creates.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
     // `--backup` with a server that cannot be backed up is an error, but only a warning if the cluster may already

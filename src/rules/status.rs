@@ -261,14 +261,7 @@ impl Situation<'_> {
 
     fn not_writable_summary(&self) -> String {
         let count = self.describe_alive_voters();
-        if self.replicates_nothing() {
-            format!(
-                "{count}, but the cluster cannot commit changes. Each server may still serve its \
-                 own data."
-            )
-        } else {
-            format!("{count}, but the cluster does not accept writes.")
-        }
+        format!("{count}, but the cluster does not accept writes.")
     }
 
     fn no_quorum_summary(&self) -> String {

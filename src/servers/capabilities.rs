@@ -123,6 +123,9 @@ pub trait StartGuard: Debug + Send + Sync {
         start: &'a ServerStart<'a>,
     ) -> BoxFuture<'a, Result<Option<Box<dyn StartStep>>, StartVeto>>;
 
+    /// Returns why the agent cannot work with the local server, and the way out, if one runs that is too old.
+    fn unsupported_server(&self) -> BoxFuture<'_, Option<String>>;
+
     /// Waits until the server, which has started, must stop again. Returns the reason.
     fn objection(&self) -> BoxFuture<'_, String>;
 

@@ -1,17 +1,15 @@
 //! Driver for Chronik, using its admin API. `versions` says how its releases differ.
 //!
-//! Its `StartGuard` checks the version, and holds an empty server back until it leads no partition (`join_wait`). For
-//! 2.10, which forgets its topics, it runs `topic_store` beside the server.
+//! Its `StartGuard` checks the version, and holds an empty server back until it leads no partition (`join_wait`).
 
 mod admin_api;
+mod data_format;
 mod default_data_dir;
-mod default_topic;
 pub(super) mod descriptor;
 mod first_copy;
 mod first_start;
 mod in_sync;
 mod join_wait;
-mod kafka_offsets;
 mod member_changes;
 mod merge_user_config;
 mod moved_server;
@@ -20,8 +18,6 @@ mod raft_config_comparison;
 mod replacement_settings;
 mod server_lists;
 mod start_guard;
-mod topic_store;
-mod upgrade_check;
 mod versions;
 
 use std::{
@@ -39,9 +35,9 @@ use tokio::{net::TcpStream, sync::watch, time::timeout};
 use self::{
     admin_api::{AdminApi, HEALTH, REQUEST_TIMEOUT, STATUS_TIMEOUT},
     member_changes::MemberChanges,
-    raft_config_comparison::{ChronikMemberView, ChronikMemberViews, ChronikPeerProbe},
+    raft_config_comparison::{ChronikMemberView, ChronikMemberViews, ChronikPeerProbe, IN_A_TURN},
     server_lists::{List, ServerLists, Source},
-    versions::{Behaviour, ClusterRules},
+    versions::{ClusterRules, Version},
 };
 use super::{
     driver::{
@@ -53,7 +49,7 @@ use super::{
     kind::Kind,
     running_settings::{NODE_ID, RunningSettings, SettingsFuture},
 };
-use crate::default_endpoints::chronik::{KAFKA, RAFT};
+use crate::default_endpoints::chronik::RAFT;
 
 /// Timeout for the TCP connection that checks whether a Chronik server's Raft port is open after its API has failed to
 /// respond. It is short, because the failed request may have used most of the time allowed for the poll or probe.
@@ -65,14 +61,14 @@ const _: () = assert!(
 const PLACEMENT_TIMEOUT: Duration = Duration::from_millis(1_700);
 const HANG_HINT: &str =
     "if this lasts for more than a minute, Chronik is probably hung and must be killed";
-/// A replicating version has no known hang, and can take minutes to recover its logs.
+/// Chronik can take minutes to recover its logs.
 const RECOVERY_HINT: &str =
     "Chronik opens its API after it has recovered its logs; its own log shows the progress";
 const LEADERLESS: &str = "does not follow the cluster's leader, so it does not count for the quorum: it is still \
      joining, is cut off, or its Raft has stopped; see \"A server that follows no leader\" in \
      chronik.md";
-const SINGLE_COPY_RESTART_COST: &str = "this server may hold the only copy of some data, which is unavailable while it is down and \
-     can stay unreadable after a restart";
+const SINGLE_COPY_RESTART_COST: &str =
+    "this server may hold the only copy of some data, which is unavailable while it is down";
 const FEW_REPLICAS_RESTART_COST: &str = "this server has a partition with fewer than three replicas, which takes no writes while it \
      is down";
 /// The membership changes that Chronik supports. It has no learners, and cannot make a change conditional on the
@@ -100,14 +96,11 @@ impl Chronik {
     /// Creates a driver for the server behind `api`, whose agent advertises `own`.
     fn new(api: AdminApi, own: &Endpoints) -> Self {
         let raft_addr = RAFT.of(own).map(|(_, address)| address.to_owned());
-        let kafka_port = KAFKA
-            .of(own)
-            .and_then(|(_, address)| address.rsplit_once(':')?.1.parse().ok());
         Self {
             api,
             raft_addr,
             member_views: watch::Sender::default(),
-            lists: ServerLists::new(kafka_port.unwrap_or(KAFKA.port)),
+            lists: ServerLists::default(),
         }
     }
 
@@ -127,6 +120,10 @@ impl Chronik {
 
         let me = view.node_id;
         let version = self.api.version(REQUEST_TIMEOUT).await?;
+        if let Some(reason) = Version::parse(&version).and_then(Version::unsupported) {
+            return Err(self.api.fault("", Fault::Unsupported(reason)));
+        }
+
         // `record_version` keeps the version for `rules`. `refresh` requests the list only if one is due, so the list
         // may be from an earlier poll. `review` forgets the servers that are no longer voters, and marks the stalled
         // ones.
@@ -149,11 +146,8 @@ impl Chronik {
             return Err(self.api.fault(HEALTH, Fault::Leaderless));
         }
 
-        let is_replicated = self.rules().is_replicated;
-        self.member_views.send_modify(|views| {
-            views.is_replicated = is_replicated;
-            views.handle_local(view.clone());
-        });
+        self.member_views
+            .send_modify(|views| views.handle_local(view.clone()));
         // The troubles start with the members' disagreements about the leader or the voters.
         let mut troubles = self.member_views.borrow().problems();
         let leader = self.leader(&view, &list, began, &mut troubles);
@@ -228,8 +222,7 @@ impl Chronik {
         if !view.voters.contains(&leader) {
             troubles.push(format!(
                 "node {me} missed a membership change: its leader, node {leader}, is not among its \
-                 voters; restart Chronik on node {me}{}",
-                views.restart_cost()
+                 voters; restart Chronik on node {me}{IN_A_TURN}"
             ));
             return None;
         }
@@ -243,7 +236,7 @@ impl Chronik {
         Some(leader)
     }
 
-    /// Adds a hint to the `error` of a failed API request if the local Chronik server seems hung rather than stopped.
+    /// Adds a hint to the `error` of a failed API request if the local Chronik server seems to be starting rather than stopped.
     /// Chronik opens its Raft port first and its API last, so an open Raft port shows that the process is running.
     async fn diagnose(&self, error: ServerRequestError) -> ServerRequestError {
         let Fault::Unreachable(symptom) = &error.fault else {
@@ -263,12 +256,8 @@ impl Chronik {
             return error;
         }
 
-        let hint = if self.rules().is_replicated {
-            RECOVERY_HINT
-        } else {
-            HANG_HINT
-        };
-        let cause = format!("{symptom}, although the server's Raft port {addr} is open; {hint}");
+        let cause =
+            format!("{symptom}, although the server's Raft port {addr} is open; {RECOVERY_HINT}");
         ServerRequestError {
             fault: Fault::Unreachable(cause),
             ..error
@@ -279,18 +268,7 @@ impl Chronik {
     /// of unknown health. The local server counts as up, and a member in neither set is down.
     async fn probe_members(&self, poll: &ServerPollResult) -> MemberHealth {
         let probes = others(poll).map(async |(id, member)| (id, self.probe_peer(id, member).await));
-        let mut peers = BTreeMap::from_iter(join_all(probes).await);
-
-        let behaviour = poll.version.as_deref().and_then(Behaviour::of);
-        // `member_views` assumes that a `Stopped` member loses its Raft log. If the local version is not known to
-        // discard that log, such a member is recorded as merely `Down`.
-        if !behaviour.is_some_and(|behaviour| behaviour.discards_raft_log) {
-            for peer in peers.values_mut() {
-                if *peer == ChronikPeerProbe::Stopped {
-                    *peer = ChronikPeerProbe::Down;
-                }
-            }
-        }
+        let peers = BTreeMap::from_iter(join_all(probes).await);
 
         let mut health = MemberHealth::default();
         health.up.insert(poll.identity.member.clone());
@@ -302,13 +280,13 @@ impl Chronik {
                 ChronikPeerProbe::Unknown(error) => {
                     health.unknown.insert(id.to_string(), error.clone());
                 }
-                ChronikPeerProbe::Stopped | ChronikPeerProbe::Down => {}
+                ChronikPeerProbe::Down => {}
             }
         }
 
         // A list from before a server's return may still show it as in sync.
         let has_returned = self.member_views.borrow().has_peer_returned(&peers);
-        if has_returned && self.rules().is_replicated {
+        if has_returned {
             self.lists.discard();
         }
 
@@ -353,9 +331,6 @@ impl Chronik {
                  reachable or restart the server",
                 peer.client.url()
             )),
-            Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
-                ChronikPeerProbe::Stopped
-            }
             Err(_) => ChronikPeerProbe::Down,
         }
     }
@@ -390,25 +365,14 @@ impl Chronik {
         }
 
         let me = poll.identity.member.parse().unwrap_or_default();
-        // With replication, each partition's leader reports the copies. Without it, a partition's only copy is on its
-        // leader, which the local list names.
-        let mut placement = if rules.is_replicated {
-            partitions::replicated(me, &lists, |partition| servers.needs_protection(partition))
-        } else {
-            partitions::single_copy(
-                &servers.list(me),
-                lists.keys().map(u16::to_string).collect(),
-            )
-        };
+        let mut placement = partitions::placement(me, &lists, rules.counts_followers);
+        placement.known_losses = rules.known_losses;
         if let Some(problem) = servers.stale_snapshot() {
             placement.pending = Some(problem);
         }
 
-        if let Some(reason) = rules.refusal {
-            return placement.without_changes(reason);
-        }
-        match rules.unknown_version {
-            Some(reason) => placement.with_unknown_version(reason),
+        match rules.refusal {
+            Some(reason) => placement.without_changes(reason),
             None => placement,
         }
     }
@@ -430,11 +394,9 @@ impl Chronik {
             return Err(self.api.fault("", Fault::Refused(problem)));
         }
 
-        let is_replicated = self.rules().is_replicated;
         Ok(MemberChanges {
             api: &self.api,
             views: &self.member_views,
-            is_replicated,
         })
     }
 }
@@ -583,8 +545,7 @@ impl Driver for Chronik {
     }
 
     fn listed_address(&self, number: u16) -> Option<String> {
-        let rules = self.rules();
-        if !rules.is_replicated || rules.refusal.is_some() {
+        if !self.rules().allows_automatic_changes() {
             return None;
         }
 
@@ -604,30 +565,16 @@ impl Driver for Chronik {
         number: u16,
         endpoints: &'a Endpoints,
     ) -> ServerChangeFuture<'a> {
-        Box::pin(async move {
-            let changes = self.member_changes()?;
-            // The replacement is empty. Removing its node id and adding it again makes the leader forget that node's
-            // Raft log. Without replication, it just starts under the old node id.
-            if changes.is_replicated {
-                changes.add_again(number, endpoints).await
-            } else {
-                Ok(())
-            }
-        })
+        Box::pin(async move { self.member_changes()?.add_again(number, endpoints).await })
     }
 
     fn allows_automatic_restart(&self) -> bool {
         self.peer_without_version().is_none() && self.rules().allows_automatic_changes()
     }
 
-    fn observe_moved_peers(&self, numbers: &[u16]) {
-        self.member_views
-            .send_modify(|views| views.moved_peers = numbers.to_vec());
-    }
-
     /// Returns what a restart of the local server makes unavailable, or `None` if no such cost is known.
     fn restart_cost(&self) -> Option<&'static str> {
-        if !self.rules().is_replicated {
+        if !self.rules().counts_followers {
             return Some(SINGLE_COPY_RESTART_COST);
         }
 
@@ -639,11 +586,8 @@ impl Driver for Chronik {
             return None;
         };
 
-        let mut protected = status
-            .partitions
-            .iter()
-            .filter(|partition| servers.needs_protection(partition));
-        if protected.any(|partition| partitions::is_indispensable(me, partition)) {
+        let mut listed = status.partitions.iter();
+        if listed.any(|partition| partitions::is_indispensable(me, partition)) {
             return Some(FEW_REPLICAS_RESTART_COST);
         }
         None

@@ -342,7 +342,7 @@ pub trait Driver: fmt::Debug + Send + Sync {
 
     /// Applies one membership change through the local server, which must be the leader unless
     /// [`Self::forwards_changes`] is true. If `on_version` is set, the change is applied only if the cluster
-    /// configuration still has that version. Returns within six seconds, except that a replicating Chronik may take
+    /// configuration still has that version. Returns within six seconds, except that Chronik may take
     /// about 36, and that hooks and `--server api` follow `--server-timeout`.
     fn change<'a>(
         &'a self,
@@ -378,9 +378,6 @@ pub trait Driver: fmt::Debug + Send + Sync {
 
     /// Receives, before each poll, the id of the data that this host has last reported.
     fn observe_local_id(&self, _id: Option<&ServerId>) {}
-
-    /// Receives, after each poll, the numbers of the members for which the local server has an old address.
-    fn observe_moved_peers(&self, _numbers: &[u16]) {}
 
     /// Applies a removal like [`Self::change`], which may refuse to give up the only copy of any data. This one is called
     /// instead if that data is already lost, or if an operator has accepted its loss.

@@ -36,6 +36,9 @@ pub enum Fault {
     /// The server refused the request.
     #[error("refused the request ({0}): look at the server's log")]
     Refused(String),
+    /// The agent does not work with the server's version. The text says why, and gives the way out.
+    #[error("cannot be managed: {0}")]
+    Unsupported(String),
     /// The server responded with a redirect. It is not followed, because the response must come from the local server.
     #[error("redirects to {0:?}: set --server to the local server's own address")]
     Redirect(String),

@@ -236,13 +236,6 @@ pub fn host_of(agents: &Membership, node: NodeId) -> Option<String> {
 }
 
 impl Verdict {
-    /// Returns true if the whole cluster, rather than one member, is reported to keep its data in one copy.
-    pub fn replicates_nothing(&self) -> bool {
-        self.findings.iter().any(|finding| {
-            finding.node.is_none() && finding.code == Code::UnreplicatedData.as_str()
-        })
-    }
-
     /// Returns the agents of the voters whose data differs from that of a majority.
     pub fn odd_voters(&self) -> BTreeSet<NodeId> {
         let odd_names: Vec<&String> = self

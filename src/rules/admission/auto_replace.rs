@@ -202,9 +202,7 @@ pub(super) fn check_in_sync(policy: &PolicyEvaluator<'_>) -> Result<(), Unmet> {
 }
 
 fn has_known_procedure(placement: &Placement<ServerId>) -> bool {
-    placement.is_replicated
-        && placement.unsupported.is_none()
-        && placement.unknown_version.is_none()
+    placement.unsupported.is_none() && placement.unknown_version.is_none()
 }
 
 /// Returns true if the voter is a successor that waits for its first start.

@@ -345,14 +345,11 @@ impl Decider {
 pub fn data_given_up(change: &Change, observation: &ClusterObservation) -> Option<String> {
     let placement = &observation.facts.placement;
     // In a takeover, an empty server gets the ordinal of a member that is down.
-    if let Some((displaced, ..)) = pinned::takeover(change, observation) {
-        // Without consent, the guard allows only a takeover that loses nothing.
-        if !observation.facts.accepts_data_loss {
-            return None;
-        }
-        return placement.at_risk_in_takeover(displaced);
+    // Without consent, the guard allows only one that loses nothing.
+    if pinned::takeover(change, observation).is_some() && !observation.facts.accepts_data_loss {
+        return None;
     }
-    // With a pinned placement, any other addition or removal reassigns all the data. No other kind of change is
+    // With a pinned placement, any other takeover, addition or removal can reassign all the data. No other kind of change is
     // told apart, because the only such server, Chronik, supports neither promotions nor address updates.
     if placement.is_pinned {
         return placement.all_data();

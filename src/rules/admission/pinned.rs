@@ -112,16 +112,13 @@ pub(super) fn member_hold(policy: &PolicyEvaluator<'_>, id: &ServerId) -> Option
     }
 
     // The command is not advised while a survivor's copy is behind, because that copy could then win.
-    let placement = &policy.facts.placement;
-    if placement.is_replicated
-        && let Err(unmet) = auto_replace::check_in_sync(policy)
-    {
+    if let Err(unmet) = auto_replace::check_in_sync(policy) {
         return Some(unmet.hold(&member.name));
     }
 
+    // The member is removed and added again, which can reassign all data.
     Some(Hold::Takeover {
-        data: placement.at_risk_in_takeover(id)?,
-        is_replicated: placement.is_replicated,
+        data: policy.facts.placement.all_data()?,
         member: named_member(id, member),
         successor: successor(policy, member).map(|(_, agent)| agent.name.clone()),
         is_stopped: is_stopped(policy.observation, member),

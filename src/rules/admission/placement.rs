@@ -19,14 +19,14 @@ pub struct Placement<M = String> {
     pub pending: Option<String>,
     /// See [`Self::pinned`].
     pub is_pinned: bool,
-    /// See [`Self::replicated`].
-    pub is_replicated: bool,
     /// See [`Self::unfinished`].
     pub(crate) is_unfinished: bool,
     /// See [`Self::without_changes`].
     pub unsupported: Option<String>,
     /// See [`Self::with_unknown_version`].
     pub unknown_version: Option<String>,
+    /// Describes how the server's version is known to lose data.
+    pub known_losses: Option<String>,
     /// True if the servers still reported a member that is down as current, so their report predates its failure.
     pub(crate) lists_down_member_in_sync: bool,
 }
@@ -74,10 +74,10 @@ impl<M> Default for Placement<M> {
             unlisted: BTreeSet::new(),
             pending: None,
             is_pinned: false,
-            is_replicated: false,
             is_unfinished: false,
             unsupported: None,
             unknown_version: None,
+            known_losses: None,
             lists_down_member_in_sync: false,
         }
     }
@@ -103,21 +103,11 @@ impl<M: Ord> Placement<M> {
     }
 
     /// Marks the placement of a server that finds its data by its member's ordinal, and reassigns all of it without regard
-    /// to the copies when the number of members changes. Unless it is also [replicated](Self::replicated), all data has
-    /// one copy, and each member may know only some of the groups.
+    /// to the copies when the number of members changes. Its members share one list of the groups.
     #[must_use]
     pub fn pinned(self) -> Self {
         Self {
             is_pinned: true,
-            ..self
-        }
-    }
-
-    /// Marks a pinned placement whose groups have replicas, and whose members share one list of them.
-    #[must_use]
-    pub fn replicated(self) -> Self {
-        Self {
-            is_replicated: true,
             ..self
         }
     }
@@ -161,11 +151,6 @@ impl<M: Ord> Placement<M> {
         }
     }
 
-    /// Returns true if the server keeps one copy of all data, including what is yet to be written.
-    pub fn is_single_copy(&self) -> bool {
-        self.is_pinned && !self.is_replicated
-    }
-
     /// Returns the number of groups that the server of a pinned placement knows, once it has listed them.
     pub fn known_groups(&self) -> Option<usize> {
         (self.is_pinned && !self.is_unfinished).then_some(self.groups.len())
@@ -186,10 +171,10 @@ impl<M: Ord> Placement<M> {
             unlisted: convert_all(&self.unlisted),
             pending: self.pending.clone(),
             is_pinned: self.is_pinned,
-            is_replicated: self.is_replicated,
             is_unfinished: self.is_unfinished,
             unsupported: self.unsupported.clone(),
             unknown_version: self.unknown_version.clone(),
+            known_losses: self.known_losses.clone(),
             lists_down_member_in_sync: self.lists_down_member_in_sync,
         }
     }
@@ -207,16 +192,6 @@ impl<M: Ord> Placement<M> {
             .iter()
             .filter(|group| group.needs(member, is_running));
         name_data(groups, self.unlisted.contains(member))
-    }
-
-    /// Names the data that the cluster may lose if an empty server takes the ordinal of `member`. A replicating server
-    /// must remove that member and add it again, which can reassign all data.
-    pub(super) fn at_risk_in_takeover(&self, member: &M) -> Option<String> {
-        if self.is_replicated {
-            self.all_data()
-        } else {
-            self.at_risk(member, false)
-        }
     }
 
     /// Names the data for whose sake `member` must stay in the cluster, or returns `None` if there is none. `state`

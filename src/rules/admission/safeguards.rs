@@ -75,7 +75,6 @@ pub enum Hold {
         data: String,
         successor: Option<String>,
         is_stopped: bool,
-        is_replicated: bool,
     },
     /// Membership changes are unknown or unsafe with the server's version, for this reason.
     UnsupportedVersion(String),
@@ -112,13 +111,10 @@ impl Hold {
             Self::LearnerEmptied(_) => "learner_emptied",
             Self::BackingOff => "backing_off",
             Self::MaintenanceTurn(_) => "maintenance_turn",
-            Self::Reassignment { .. }
-            | Self::TakeoverNotReady { .. }
-            | Self::Takeover {
-                is_replicated: true,
-                ..
-            } => "data_reassigned",
-            Self::OnlyCopy { .. } | Self::Takeover { .. } | Self::MayRun(_) => "only_copy",
+            Self::Reassignment { .. } | Self::TakeoverNotReady { .. } | Self::Takeover { .. } => {
+                "data_reassigned"
+            }
+            Self::OnlyCopy { .. } | Self::MayRun(_) => "only_copy",
             Self::ReplicasUnavailable { .. } => "replicas_unavailable",
         }
     }
@@ -133,20 +129,12 @@ impl Hold {
             Self::OnlyCopy { member, data, .. } => {
                 format!("{member} may hold the only current copy of {data}")
             }
-            Self::Takeover {
-                member,
-                data,
-                is_replicated: true,
-                ..
-            } => format!(
+            Self::Takeover { member, data, .. } => format!(
                 "replacing {member} can make the servers reassign their data without regard to \
                  its copies, which can lose {data}"
             ),
             Self::TakeoverNotReady { problem, .. } => problem.clone(),
             Self::UnsupportedVersion(reason) => reason.clone(),
-            Self::Takeover { member, data, .. } => {
-                format!("{member} may hold the only copy of {data}")
-            }
             Self::MayRun(member) => {
                 format!(
                     "the replacement of {member} gets its id but not its data, and {member} may \

@@ -100,14 +100,6 @@ impl StaleServer<'_> {
     /// Returns the finding's code and its fix. On [`Code::RestartDue`], a host with `--auto-replace` asks for its turn.
     fn advice(&self) -> (Code, String) {
         let name = self.name;
-        if self.guard.observer.evidence.placement.is_single_copy() {
-            let fix = format!(
-                "restart Chronik on {name} through `exec`, which makes its partitions unavailable \
-                 meanwhile; see \"Replace a host\" in chronik-2.10.md"
-            );
-            return (Code::OldPeerAddress, fix);
-        }
-
         let Some(obstacle) = self.obstacle() else {
             return (Code::RestartDue, self.restart_advice());
         };

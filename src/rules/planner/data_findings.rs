@@ -9,10 +9,6 @@ use chronik_core::{
 use super::inputs::Inputs;
 use crate::admission::{ClusterObservation, Hold, Placement, Redundancy, ReplicaGroup, summarize};
 
-const SINGLE_COPY: &str = "the servers do not replicate their data: each one's share is \
-                           unavailable while it is down, and lost with its disk; a restart, or a \
-                           change in the number of voters, can make data unreadable";
-
 /// The placement of the data in one round.
 pub(super) struct DataFindings<'a> {
     pub(super) inputs: &'a Inputs<'a>,
@@ -21,14 +17,9 @@ pub(super) struct DataFindings<'a> {
 }
 
 impl DataFindings<'_> {
-    /// Returns the number of hosts that every replicated group can lose. It is 0 if the server keeps one copy of all
-    /// data, or a running member may hold unlisted data. Otherwise, it is `None` if no group is replicated.
+    /// Returns the number of hosts that every replicated group can lose. It is 0 if a running member may hold
+    /// unlisted data. Otherwise, it is `None` if no group is replicated.
     pub(super) fn failures_tolerated(&self) -> Option<usize> {
-        // A server that never replicates tolerates no failure, even if it has no data yet.
-        if self.placement.is_single_copy() {
-            return Some(0);
-        }
-
         // Data that cannot be listed may have no other copy.
         let members = &self.observation.list.members;
         let is_running = |id| members.get(id).is_some_and(|member| member.is_up());
@@ -62,9 +53,9 @@ impl DataFindings<'_> {
             None => findings.extend(self.weakest_groups(by_voters)),
         }
 
-        if self.placement.is_single_copy() {
-            let message = SINGLE_COPY.to_owned();
-            let finding = Finding::problem(&Code::UnreplicatedData, None, message, None);
+        if let Some(losses) = &self.placement.known_losses {
+            let fix = "see \"Upgrade Chronik\" in chronik.md";
+            let finding = Finding::problem(&Code::KnownDefects, None, losses.clone(), Some(fix));
             findings.push(finding.into_remark());
         }
 
@@ -105,11 +96,7 @@ impl DataFindings<'_> {
             has_data && group.current.is_empty() && !self.is_orphaned(group)
         });
         if let Some(data) = unserved {
-            let mut message = format!("no server is serving {data}");
-            // Such a server can hang without its API, and still serve clients.
-            if self.placement.is_single_copy() {
-                message += ", unless only its API is down";
-            }
+            let message = format!("no server is serving {data}");
             let fix = "start the servers that hold it";
             findings.push(Finding::problem(
                 &Code::DataUnavailable,
@@ -146,21 +133,19 @@ impl DataFindings<'_> {
         Some(Finding::problem(&Code::FewerReplicas, None, message, None).into_remark())
     }
 
-    /// Names the unreplicated data that a member serves. There is no fix if the server cannot replicate at all.
+    /// Names the unreplicated data that a member serves.
     fn only_copies(&self, id: &ServerId, name: &str) -> Option<Finding> {
         let data =
             self.group_names(|group| group.quorum().is_none() && group.current.contains(id))?;
         let message = format!("{name} holds the only copy of {data}");
-        let fix = if self.placement.is_single_copy() {
-            None
-        } else if self.placement.is_pinned {
-            Some(
-                "copy it to a topic with three replicas, and delete it; see \"A topic with one replica\" in chronik.md",
-            )
+        let fix = if self.placement.is_pinned {
+            "see \"A topic with one replica\" in chronik.md"
         } else {
-            Some("give that data three replicas if it must survive the loss of the host")
+            "give that data three replicas if it must survive the loss of the host"
         };
-        Some(Finding::problem(&Code::UnreplicatedData, Some(name), message, fix).into_remark())
+        Some(
+            Finding::problem(&Code::UnreplicatedData, Some(name), message, Some(fix)).into_remark(),
+        )
     }
 
     /// Returns true if the placement is pinned, and all holders of the group have been removed.

@@ -1,7 +1,5 @@
 //! Puts the result of a round into words: the verdict, with each problem and its fix.
 
-use std::collections::BTreeMap;
-
 use chronik_core::{
     bootstrap::ServerId,
     problem_code::Code,
@@ -20,8 +18,6 @@ use crate::admission::{
     AgentServerState, ClusterMemberEntry, ClusterObservation, Decider, Hold, MembershipWaitReason,
     OperatorRequest, RequestEvaluation, Scheduled, Timeout,
 };
-
-const DISAGREEMENT_FIX: &str = "if this persists, see \"Servers that disagree\" in chronik-2.10.md";
 
 /// The result of one round.
 pub(super) struct Findings<'a> {
@@ -53,27 +49,6 @@ fn kept_for_data(voter: &str, hold: &Hold) -> Finding {
 
     let code = Code::named(hold.code());
     Finding::problem(&code, Some(voter), message, Some(&hold.remedy())).into_remark()
-}
-
-/// Returns the note that a server knows fewer replica groups than the majority.
-fn missed_creation(name: &str) -> Finding {
-    let message = format!(
-        "the server of {name} does not know where all data is, so its share may be unreadable, \
-         and a client can make it reassign the rest"
-    );
-    let fix = format!("if this persists, restart it through `exec` on {name}, which tells it");
-    Finding::problem(&Code::DataUnavailable, Some(name), message, Some(&fix)).into_remark()
-}
-
-/// Returns the note that a server knows more replica groups than the majority. No restart is advised, because it could
-/// move data aside that nobody has deleted.
-fn missed_deletion(name: &str) -> Finding {
-    let message = format!(
-        "the server of {name} serves data that the majority does not know, so it has probably \
-         missed a deletion"
-    );
-    let fix = Some(DISAGREEMENT_FIX);
-    Finding::problem(&Code::DataUnavailable, Some(name), message, fix).into_remark()
 }
 
 impl Findings<'_> {
@@ -156,7 +131,6 @@ impl Findings<'_> {
 
         // The data's placement, and the maintenance turns.
         findings.extend(data.findings(tolerated_by_voters));
-        findings.extend(self.stale_servers());
         findings.extend_from_slice(&self.of_turns);
 
         verdict.findings = findings;
@@ -254,62 +228,6 @@ impl Findings<'_> {
             message,
             Some(fix),
         ))
-    }
-
-    /// Returns a note for each running server that knows more or fewer replica groups than a majority of the members,
-    /// if the servers keep one copy of all data. It does not degrade the health, because the counts also differ briefly
-    /// when data is created or deleted.
-    fn stale_servers(&self) -> Vec<Finding> {
-        if !self.observer.evidence.placement.is_single_copy() {
-            return Vec::new();
-        }
-
-        let members = &self.observation.list.members;
-        let mut names_by_count = BTreeMap::<usize, Vec<&str>>::new();
-        for member in members.values().filter(|member| member.is_up()) {
-            if let Some(count) = self.groups_known_to(member) {
-                names_by_count.entry(count).or_default().push(&member.name);
-            }
-        }
-        // Long lists are read rarely, so the hosts' counts can be minutes apart.
-        let has_long_list = names_by_count.keys().any(|count| *count > 100);
-        if names_by_count.len() < 2 || has_long_list {
-            return Vec::new();
-        }
-
-        let majority = names_by_count
-            .iter()
-            .find(|(_, names)| names.len() > members.len() / 2);
-        let Some((agreed_count, _)) = majority else {
-            let names = Vec::from_iter(names_by_count.into_values().flatten()).join(", ");
-            let message = format!(
-                "the servers of {names} disagree about which data exists, and none has a majority"
-            );
-            let fix = Some(DISAGREEMENT_FIX);
-            return vec![
-                Finding::problem(&Code::DataUnavailable, None, message, fix).into_remark(),
-            ];
-        };
-
-        let mut findings = Vec::new();
-        for (count, names) in &names_by_count {
-            if count < agreed_count {
-                findings.extend(names.iter().copied().map(missed_creation));
-            } else if count > agreed_count {
-                findings.extend(names.iter().copied().map(missed_deletion));
-            }
-        }
-        findings
-    }
-
-    /// Returns the number of replica groups that a member's server knows, if its agent reports that.
-    fn groups_known_to(&self, member: &ClusterMemberEntry) -> Option<usize> {
-        let node = member.node?;
-        if node == self.observer.inputs.me {
-            self.observer.evidence.placement.known_groups()
-        } else {
-            self.observer.host(node)?.server?.data_groups
-        }
     }
 
     /// Returns why writes fail, if they do.

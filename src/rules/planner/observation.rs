@@ -374,12 +374,7 @@ impl<'a> Observer<'a> {
                 continue;
             }
 
-            // If another server knows more groups than the local one, any member may hold those. That does not apply to
-            // a replicated placement, whose members share one list of the groups.
-            if let Some(count) = self.complete_group_count(member) {
-                if count > placement.groups.len() && !placement.is_replicated {
-                    placement.unlisted.extend(members.keys().cloned());
-                }
+            if self.lists_all_groups(member) {
                 continue;
             }
 
@@ -402,12 +397,10 @@ impl<'a> Observer<'a> {
         report.is_some_and(|report| report.is_copy_unconfirmed)
     }
 
-    /// Returns the number of groups that a running member knows, if its agent reports that it lists them all.
-    fn complete_group_count(&self, member: &ClusterMemberEntry) -> Option<usize> {
-        if !member.is_up() {
-            return None;
-        }
-        self.host(member.node?)?.server?.all_groups()
+    /// Returns true if a member runs, and its agent reports that it lists all groups.
+    fn lists_all_groups(&self, member: &ClusterMemberEntry) -> bool {
+        let server = member.node.and_then(|node| self.host(node)?.server);
+        member.is_up() && server.is_some_and(|server| server.all_groups().is_some())
     }
 
     /// Returns true if the member's agent is active, and says in gossip that its server has no data.

@@ -271,10 +271,6 @@ fn answer_takeover(
     if let Some(data) = data_given_up(&change, observation) {
         text += &format!("\nThis may lose {data}.");
     }
-    if observation.facts.placement.is_single_copy() {
-        text += "\nIts partitions start again at offset 0. Reset the offsets of their consumers, \
-                 or those skip new messages without an error.";
-    }
     let is_other_agent = voter.node != Some(joiner.node);
     if is_other_agent {
         text += "\nThe old server must stay stopped. If it is only cut off, two servers will use \
@@ -284,7 +280,7 @@ fn answer_takeover(
     if let Some(address) = &voter.address
         && inputs.address_of(joiner.node) != Some(address)
     {
-        text += &new_address_warning(address, &new, observation.facts.placement.is_replicated);
+        text += &new_address_warning(address, &new);
     }
 
     let response = ChangeResult {
@@ -296,22 +292,11 @@ fn answer_takeover(
 }
 
 /// Describes what it costs that the successor `new` does not have the `address` of the server that it replaces.
-/// `is_replicated` is true if the servers copy their data to each other.
-fn new_address_warning(address: &str, new: &str, is_replicated: bool) -> String {
-    let cost = if is_replicated {
-        format!(
-            ". Until then, they cannot copy the data that {new} accepts, but restart them only when \
-             the status says so."
-        )
-    } else {
-        format!(
-            ", which can make their data unreadable. Until then, {new} serves clients but does \
-             not count for their quorum."
-        )
-    };
+fn new_address_warning(address: &str, new: &str) -> String {
     format!(
-        "\nThe other servers keep sending to {address} until they restart{cost} A host at that \
-         address avoids this."
+        "\nThe other servers keep sending to {address} until they restart. Until then, they cannot \
+         copy the data that {new} accepts, but restart them only when the status says so. A host at \
+         that address avoids this."
     )
 }
 

@@ -1,4 +1,4 @@
-//! Decides whether a restart can cost data, if the servers replicate a pinned placement.
+//! Decides whether a restart can cost data, if the placement is pinned.
 //!
 //! A restart can move the leadership of the cluster, and of each group that the server leads. Neither move is safe while
 //! a new server is still copying. But a server that has an old address of a group's leader cannot become current in that

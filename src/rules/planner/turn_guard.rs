@@ -198,7 +198,7 @@ impl TurnGuard<'_> {
             .collect();
         let members = &self.observation.list.members;
         self.check_replicas(|id| members.get(id).is_some_and(stops), &working)?;
-        if evidence.placement.is_replicated {
+        if evidence.placement.is_pinned {
             let others = members.values().filter(|member| !stops(member));
             restart_rule::check_election(others.map(|member| {
                 let is_settling = self.start(member).is_some_and(|start| start.is_settling);
@@ -323,7 +323,7 @@ impl TurnGuard<'_> {
     /// `stops` tells whether a member may stop during the turn.
     ///
     /// A group is ignored if the turn stops none of its holders. It is also ignored if its other holders could not form
-    /// a quorum even if all were current, because no wait would help it. For a pinned placement with replicas,
+    /// a quorum even if all were current, because no wait would help it. For a pinned placement,
     /// [`restart_rule`] says which groups must be complete.
     fn check_replicas(
         &self,
@@ -338,7 +338,7 @@ impl TurnGuard<'_> {
             let Some(quorum) = group.quorum() else {
                 continue;
             };
-            if placement.is_replicated && restart_rule::is_served_without(group, &stops) {
+            if placement.is_pinned && restart_rule::is_served_without(group, &stops) {
                 continue;
             }
 
@@ -365,7 +365,7 @@ impl TurnGuard<'_> {
         if let Some(detail) = &placement.pending
             && (are_all_up || may_have_unlisted_data)
         {
-            if placement.is_replicated && placement.unlisted.is_empty() {
+            if placement.is_pinned && placement.unlisted.is_empty() {
                 return Ok(restart_rule::check_groups(&placement.groups, stops)?);
             }
             return Err(Obstacle::ReplicationPending(detail.clone()));

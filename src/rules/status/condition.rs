@@ -229,16 +229,12 @@ fn starting_server(facts: &Facts<'_>) -> Option<Condition> {
     is_starting.then(|| Condition::new(Code::ServerStarting, "`exec` is starting the server"))
 }
 
-/// Returns the first error from polling the local server. A server that is down or slow is reported in other ways, and
-/// so is one that is up, unless the cluster replicates nothing.
+/// Returns the first error from polling the local server. The verdict shows what is wrong with a server that is up, down
+/// or slow.
 fn server_error(facts: &Facts<'_>) -> Option<Condition> {
     let server = facts.server.as_ref()?;
     let is_reported = match server.probe {
-        Probe::Down | Probe::Slow | Probe::Hung => false,
-        // The verdict normally shows what is wrong with a server that is up. It cannot if nothing is replicated.
-        Probe::Up => facts
-            .verdict
-            .is_some_and(|verdict| verdict.replicates_nothing()),
+        Probe::Up | Probe::Down | Probe::Slow | Probe::Hung => false,
         Probe::Stalled | Probe::WrongCluster | Probe::LoginRefused | Probe::Inconclusive => true,
     };
     if !is_reported {

@@ -1,7 +1,7 @@
 //! Finds the problems of this host, and those that other hosts report about themselves.
 
 use chronik_core::{
-    bootstrap::{Attestation, ClusterId, Reason, WaitCause},
+    bootstrap::{ClusterId, Reason, WaitCause},
     membership::Member,
     node::Role,
     problem_code::Code,
@@ -191,15 +191,12 @@ fn host_condition(
     let has_seat = is_voter && situation.facts.cluster_of_agents().is_some();
     problem.degrades = if is_handler_failing || (has_seat && condition.needs_operator()) {
         true
-    } else if is_voter {
-        matches!(
-            condition.code,
-            Code::Fault | Code::LocalServer | Code::CertificateExpired
-        )
     } else {
-        // A non-voter matters only if nothing is replicated: clients may still reach a former voter that holds data.
-        let has_data = agent.bootstrap.attestation == Attestation::HoldsData;
-        has_data && condition.code == Code::LocalServer && situation.replicates_nothing()
+        is_voter
+            && matches!(
+                condition.code,
+                Code::Fault | Code::LocalServer | Code::CertificateExpired
+            )
     };
     Some(problem)
 }

@@ -348,15 +348,6 @@ impl<'a> Situation<'a> {
             .any(|(code, _)| code == Code::UnreplicatedData)
     }
 
-    /// Returns true if the verdict says that the whole cluster replicates nothing, rather than one member.
-    pub(super) fn replicates_nothing(&self) -> bool {
-        self.follows_verdict()
-            && self
-                .facts
-                .verdict
-                .is_some_and(|verdict| verdict.replicates_nothing())
-    }
-
     fn follows_verdict(&self) -> bool {
         matches!(
             self.phase,

@@ -22,7 +22,7 @@ pub(crate) static DESCRIPTOR: Descriptor<Url> = Descriptor {
         templates: &[TEMPLATE],
         has_pinned_data: true,
         reads_peers_once: true,
-        ..Properties::new("chronik", "Chronik 2.10 or later")
+        ..Properties::new("chronik", "Chronik 2.12 or later")
     },
     address: AddressSyntax::url(str::parse),
     capabilities: Capabilities {

@@ -23,7 +23,6 @@ use tokio::{sync::watch, time::sleep};
 
 use super::{
     admin_api::{AdminApi, STATUS_TIMEOUT, Status, pause_after},
-    default_topic,
     first_start::{FirstStart, RESTARTING},
 };
 use crate::capabilities::StartStep;
@@ -181,10 +180,7 @@ impl FirstCopy {
                     }
                 }
 
-                let mut partitions = status
-                    .partitions
-                    .iter()
-                    .filter(|partition| default_topic::sole_holder(partition).is_none());
+                let mut partitions = status.partitions.iter();
                 if partitions.all(|partition| copied.contains(&partition.name())) {
                     return;
                 }

@@ -11,19 +11,16 @@ use tokio::{
 
 use super::{
     admin_api::{ADD, AdminApi, REMOVE, REQUEST_TIMEOUT},
-    raft_config_comparison::{ChronikMemberView, ChronikMemberViews},
+    raft_config_comparison::{ChronikMemberView, ChronikMemberViews, IN_A_TURN},
 };
 use crate::{
     driver::{Fault, MemberChange, ServerRequestError},
     kind::Kind,
 };
 
-/// Timeout for 2.10 to commit a membership change. With the request that precedes it, a change stays within the six
-/// seconds that [`Driver::change`](crate::Driver::change) allows.
-const COMMIT_TIMEOUT: Duration = Duration::from_millis(4_700);
-/// The same for a replicating version. It makes a change in several steps, and abandons it halfway if the client
-/// disconnects. A step takes milliseconds, or up to 30 seconds without a leader.
-const STEPWISE_TIMEOUT: Duration = Duration::from_secs(35);
+/// Timeout for a membership change. Chronik makes it in several steps, and abandons it halfway if the client disconnects.
+/// A step takes milliseconds, or up to 30 seconds without a leader.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(35);
 /// Interval between checks that a change was applied: two ticks of Chronik's Raft loop.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The smallest cluster size at which Chronik removes a member without the `force` option. In smaller clusters the
@@ -34,7 +31,6 @@ const MIN_MEMBERS_WITHOUT_FORCE: usize = 4;
 pub(super) struct MemberChanges<'a> {
     pub(super) api: &'a AdminApi,
     pub(super) views: &'a watch::Sender<ChronikMemberViews>,
-    pub(super) is_replicated: bool,
 }
 
 impl MemberChanges<'_> {
@@ -106,10 +102,9 @@ impl MemberChanges<'_> {
     async fn remove(&self, id: u16, view: &ChronikMemberView) -> Result<(), ServerRequestError> {
         // A leader that is removed keeps leading, and commits nothing more.
         if id == view.node_id {
-            let cost = self.views.borrow().restart_cost();
             let problem = format!(
                 "Chronik cannot transfer leadership; to have another server elected, restart \
-                 Chronik on node {id}{cost}"
+                 Chronik on node {id}{IN_A_TURN}"
             );
             return Err(self.refusal(REMOVE, &problem));
         }
@@ -147,22 +142,16 @@ impl MemberChanges<'_> {
         }
     }
 
-    /// Asks Chronik to add or remove node `id`, and waits until the leader has applied the change. The wait is needed
-    /// because 2.10 replies before the change is committed.
+    /// Asks Chronik to add or remove node `id`, and waits until the leader has applied the change.
     ///
     /// `path` is `ADD` or `REMOVE`. On a timeout, the error says whether Chronik did not reply, or accepted the change
     /// without applying it.
     async fn commit(&self, path: &str, request: &Value, id: u16) -> Result<(), ServerRequestError> {
-        let limit = if self.is_replicated {
-            STEPWISE_TIMEOUT
-        } else {
-            COMMIT_TIMEOUT
-        };
         let must_vote = path == ADD;
 
         let mut is_accepted = false;
         let applied = async {
-            self.api.change(path, request, limit).await?;
+            self.api.change(path, request, CHANGE_TIMEOUT).await?;
             is_accepted = true;
 
             // One failed poll must not end the wait: an admission that commits unnoticed leaves a node id without an
@@ -176,11 +165,11 @@ impl MemberChanges<'_> {
             }
         };
 
-        if let Ok(result) = timeout(limit, applied).await {
+        if let Ok(result) = timeout(CHANGE_TIMEOUT, applied).await {
             return result;
         }
         if !is_accepted {
-            return Err(self.api.fault(path, Fault::Silent(limit)));
+            return Err(self.api.fault(path, Fault::Silent(CHANGE_TIMEOUT)));
         }
 
         // Chronik has accepted the change, but has not applied it. While the local server is a trusted leader, the

@@ -6,7 +6,7 @@
 
 use std::{fs, path::PathBuf};
 
-use super::{admin_api::Partition, default_topic};
+use super::admin_api::Partition;
 
 /// What becomes of a server that both other voters expect at another address.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,8 +36,7 @@ pub(super) fn decide(
 ) -> Outcome {
     let cannot_do_without = |partition: &&Partition| {
         if may_replace {
-            default_topic::sole_holder(partition).is_none()
-                && !is_complete_without(me, survivors, partition)
+            !is_complete_without(me, survivors, partition)
         } else {
             partition.leader == Some(me) && partition.replicas.len() > 1
         }
@@ -62,6 +61,8 @@ fn is_complete_without(me: u16, survivors: [u16; 2], partition: &Partition) -> b
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     const ME: u16 = 3;
@@ -138,18 +139,13 @@ mod tests {
     }
 
     #[test]
-    fn only_copy_of_a_topic_stays_unless_that_is_the_default_topic() {
-        for (topic, is_replaced) in [("events", false), ("chronik-default", true)] {
-            let partition = Partition {
-                topic: topic.to_owned(),
-                leader: Some(ME),
-                replicas: vec![ME],
-                ..Partition::default()
-            };
+    fn only_copy_of_a_topic_stays() {
+        let partition = Partition {
+            leader: Some(ME),
+            replicas: vec![ME],
+            ..Partition::default()
+        };
 
-            let outcome = decide(ME, SURVIVORS, &[partition], true);
-
-            assert_eq!(outcome == Outcome::Replace, is_replaced, "{topic}");
-        }
+        assert_matches!(decide(ME, SURVIVORS, &[partition], true), Outcome::Wait(_));
     }
 }

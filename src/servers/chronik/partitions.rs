@@ -27,47 +27,12 @@ struct Groups {
     merged: BTreeMap<Copies, usize>,
 }
 
-/// Returns the placement of a version whose partitions are only on their leaders, whatever it lists as in sync.
-///
-/// `list` is the local server's list. If it is missing, or a partition has no known leader, any of the `members` may
-/// hold data that the placement does not show.
-pub(super) fn single_copy(list: &List, members: BTreeSet<String>) -> Placement {
-    // `pinned` says that Chronik finds data by node id, and reassigns all of it when the number of members changes.
-    let List::Finished { status, .. } = list else {
-        return Placement::default().pinned().unfinished(members);
-    };
-
-    let mut groups = Groups::default();
-    let mut has_unknown_leader = false;
-    for partition in &status.partitions {
-        let Some(leader) = partition.leader else {
-            has_unknown_leader = true;
-            continue;
-        };
-        let copies = Copies {
-            assigned: [leader].into(),
-            in_sync: [leader].into(),
-        };
-        groups.add(partition, copies);
-    }
-
-    let mut placement = Placement::new(groups.finish(), None).pinned();
-    if has_unknown_leader {
-        placement.unlisted = members;
-    }
-    placement
-}
-
-/// Returns the placement of a replicating version. The local server, node `me`, names the partitions and their leaders.
-/// Each leader's own list gives the in-sync replicas.
+/// Returns which servers hold each partition. The local server, node `me`, names the partitions and their leaders. Each
+/// leader's own list gives the in-sync replicas. Without `counts_followers`, a partition is only on its leader.
 ///
 /// `lists` has an entry for every member. The placement is marked as unfinished if the local list is missing, or the
 /// in-sync replicas of some partition are unknown.
-pub(super) fn replicated(
-    me: u16,
-    lists: &BTreeMap<u16, List>,
-    needs_protection: impl Fn(&Partition) -> bool,
-) -> Placement {
+pub(super) fn placement(me: u16, lists: &BTreeMap<u16, List>, counts_followers: bool) -> Placement {
     // `pinned` says that Chronik finds data by node id, and reassigns all of it when the number of members changes.
     // `unfinished` says that any member may hold data that the placement does not show.
     let members = || lists.keys().map(u16::to_string).collect();
@@ -75,7 +40,6 @@ pub(super) fn replicated(
         let pending = unlisted_by(me, lists.get(&me));
         return Placement::new(Vec::new(), Some(pending))
             .pinned()
-            .replicated()
             .unfinished(members());
     };
 
@@ -85,11 +49,7 @@ pub(super) fn replicated(
     let mut lag_reason = None;
     let mut unknown_reason = None;
     for partition in &status.partitions {
-        if !needs_protection(partition) {
-            continue;
-        }
-
-        let in_sync = match in_sync_replicas(partition, lists) {
+        let mut in_sync = match in_sync_replicas(partition, lists) {
             Ok(in_sync) => in_sync,
             Err(reason) => {
                 unknown_reason = Some(reason);
@@ -97,7 +57,12 @@ pub(super) fn replicated(
             }
         };
 
-        let assigned = BTreeSet::from_iter(partition.replicas.iter().copied());
+        let mut assigned = BTreeSet::from_iter(partition.replicas.iter().copied());
+        if !counts_followers {
+            assigned.retain(|id| Some(*id) == partition.leader);
+            in_sync.retain(|id| assigned.contains(id));
+        }
+
         if lag_reason.is_none() && !assigned.is_subset(&in_sync) {
             let current = assigned.intersection(&in_sync).count();
             let all = assigned.len();
@@ -111,9 +76,7 @@ pub(super) fn replicated(
 
     let is_unfinished = unknown_reason.is_some();
     let pending = unknown_reason.or(lag_reason);
-    let placement = Placement::new(groups.finish(), pending)
-        .pinned()
-        .replicated();
+    let placement = Placement::new(groups.finish(), pending).pinned();
     if is_unfinished {
         placement.unfinished(members())
     } else {
@@ -206,29 +169,15 @@ mod tests {
     use crate::chronik::admin_api::Status;
 
     #[test]
-    fn leader_holds_the_only_copy_and_any_gap_may_be_on_any_member() {
-        let led = partition(1, Some(2), &[1, 2, 3]);
-        let unassigned = partition(2, None, &[]);
+    fn leader_holds_the_only_copy_if_followers_do_not_count() {
+        let list = finished(vec![partition(0, Some(1), &[1, 2, 3])]);
 
-        for (list, groups, unlisted) in [
-            (finished(vec![]), 0, 0),
-            (finished(vec![led.clone()]), 1, 0),
-            (finished(vec![led, unassigned]), 1, 2),
-            (List::Unknown, 0, 2),
-        ] {
-            let placement = single_copy(&list, ["1", "2"].map(str::to_owned).into());
-            assert_eq!(
-                (placement.groups.len(), placement.unlisted.len()),
-                (groups, unlisted),
-                "{list:?}"
-            );
-            for ReplicaGroup { name, holders, .. } in placement.groups {
-                assert_eq!(
-                    (&*name, holders),
-                    ("partition 1 of topic events", ["2".to_owned()].into())
-                );
-            }
-        }
+        let placement = placement(1, &[(1, list)].into(), false);
+
+        let leader = || ["1".to_owned()].into();
+        let name = "partition 0 of topic events".to_owned();
+        let group = ReplicaGroup::new(name, Redundancy::Fixed, leader(), leader());
+        assert_eq!(placement.groups, [group]);
     }
 
     #[test]
@@ -258,10 +207,10 @@ mod tests {
                 Some("node 2 has not reported on partition 0 of topic events yet"),
             ),
         ] {
-            let placement = replicated(
+            let placement = placement(
                 1,
                 &[(1, local.clone()), (2, of_leader), (3, local.clone())].into(),
-                |_| true,
+                true,
             );
             assert_eq!(placement.groups.first().map(|it| it.current.len()), current);
             assert_eq!(placement.pending.as_deref(), pending);
@@ -275,7 +224,7 @@ mod tests {
             Vec::from_iter((0..30_000).map(|at| partition(at, Some(1), &[1, 2, 3])));
         partitions[29_999].isr = vec![1];
 
-        let placement = replicated(1, &[(1, finished(partitions))].into(), |_| true);
+        let placement = placement(1, &[(1, finished(partitions))].into(), true);
         assert_eq!(placement.groups.len(), MAX_NAMED + 2);
         assert_eq!(
             placement.groups.iter().map(|it| it.current.len()).min(),

@@ -1,11 +1,14 @@
 //! Compares the members' views of the Raft configuration.
 //!
-//! Chronik's API exposes no term and no log index, so its Raft defects (see `docs/servers/chronik-2.10.md`) can only be
-//! inferred from voter lists and from restarts that the agent witnessed.
+//! Chronik's API exposes no term and no log index, so a missed change can only be inferred from the voter lists.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
+
+/// Follows every advice to restart a server.
+pub(super) const IN_A_TURN: &str =
+    ", in a turn: run `chronik-agent maintenance restart` on its host";
 
 /// One server's view of the cluster: the reply to `/admin/health`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
@@ -21,10 +24,7 @@ pub(super) struct ChronikMemberView {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum ChronikPeerProbe {
     Up(ChronikMemberView),
-    /// The member's host refuses connections, so the process has exited.
-    Stopped,
-    /// The member is unreachable, has no voters or is stalled, or its host runs another member now. A stopped member
-    /// whose version keeps its Raft log is also recorded as this.
+    /// The member is stopped or unreachable, has no voters or is stalled, or its host runs another member now.
     Down,
     /// The probe was inconclusive, with this error.
     Unknown(String),
@@ -34,8 +34,6 @@ pub(super) enum ChronikPeerProbe {
 /// every health reply of the local server to `handle_local`, and all probe results of other members to `handle_peers`.
 #[derive(Debug, Default)]
 pub(super) struct ChronikMemberViews {
-    /// True if the servers replicate their messages, so that a restart in a turn costs nothing.
-    pub(super) is_replicated: bool,
     local: ChronikMemberView,
     peers: BTreeMap<u16, ChronikPeerProbe>,
     /// The results of the previous probe. Followers apply a change slightly after the leader, so a difference seen in
@@ -43,17 +41,11 @@ pub(super) struct ChronikMemberViews {
     previous: BTreeMap<u16, ChronikPeerProbe>,
     /// Set while the local server is the leader and its configuration is trusted.
     leadership: Option<Leadership>,
-    /// The members for which the local server has an old address.
-    pub(super) moved_peers: Vec<u16>,
 }
 
 /// What the agent has seen while the local server is the leader. It is valid only until the next election.
 #[derive(Debug, Default)]
 struct Leadership {
-    seen_up: BTreeSet<u16>,
-    /// The followers that have stopped during this leader's term, after being seen up. They lose their Raft log when
-    /// they restart, and the leader never resends entries that they have already acknowledged.
-    lost_log: BTreeSet<u16>,
     has_uncommitted_change: bool,
 }
 
@@ -82,22 +74,8 @@ impl ChronikMemberViews {
         }
     }
 
-    /// Records the results of a probe of the other members. While the local server is a trusted leader, also notes the
-    /// followers that have stopped after being seen up.
+    /// Records the results of a probe of the other members.
     pub(super) fn handle_peers(&mut self, peers: BTreeMap<u16, ChronikPeerProbe>) {
-        if let Some(Leadership {
-            seen_up, lost_log, ..
-        }) = &mut self.leadership
-        {
-            for (id, peer) in &peers {
-                if matches!(peer, ChronikPeerProbe::Up(_)) {
-                    seen_up.insert(*id);
-                } else if *peer == ChronikPeerProbe::Stopped && seen_up.contains(id) {
-                    lost_log.insert(*id);
-                }
-            }
-        }
-
         self.previous = std::mem::replace(&mut self.peers, peers);
     }
 
@@ -127,15 +105,6 @@ impl ChronikMemberViews {
             return None;
         };
         Some(leader.node_id)
-    }
-
-    /// Returns the text that follows every advice to restart a server that is serving.
-    pub(super) fn restart_cost(&self) -> &'static str {
-        if self.is_replicated {
-            ", in a turn: run `chronik-agent maintenance restart` on its host"
-        } else {
-            ", which makes its partitions unavailable meanwhile"
-        }
     }
 
     /// Explains why the local server names no leader.
@@ -178,19 +147,14 @@ impl ChronikMemberViews {
             }
 
             let blocker = match peer {
-                // A running member also blocks if it has lost its Raft log in a restart, or if the local server still
-                // connects to its old address. It would not apply the change in either case.
-                ChronikPeerProbe::Up(view) => self
-                    .problem(view)
-                    .or_else(|| self.lost_log(id))
-                    .or_else(|| self.moved(id)),
+                ChronikPeerProbe::Up(view) => self.problem(view),
                 ChronikPeerProbe::Unknown(error) => {
                     Some(format!("cannot verify the voters of node {id}: {error}"))
                 }
                 // A member that is not running blocks nothing, because it gets the current configuration from its agent
                 // when it starts. An unreachable or stalled member is `Down` too, and does not block either, although
                 // it may still run and miss the change.
-                ChronikPeerProbe::Stopped | ChronikPeerProbe::Down => None,
+                ChronikPeerProbe::Down => None,
             };
             if blocker.is_some() {
                 return blocker;
@@ -207,11 +171,10 @@ impl ChronikMemberViews {
         if self.is_disputed_leader() && !self.is_in_majority() {
             let node_id = self.local.node_id;
             let voters = &self.local.voters;
-            let cost = self.restart_cost();
             return vec![format!(
                 "node {node_id} was elected with voters {voters:?}, which a majority of the \
                  running members does not confirm, so it may have missed a membership change; \
-                 restart Chronik on node {node_id}{cost}"
+                 restart Chronik on node {node_id}{IN_A_TURN}"
             )];
         }
 
@@ -234,55 +197,22 @@ impl ChronikMemberViews {
     /// Returns the message for a change that the local server accepted and did not commit.
     pub(super) fn uncommitted_change(&self) -> String {
         format!(
-            "a membership change was accepted but not committed, probably because followers lost \
-             their Raft logs in a restart; restart Chronik on the leader, node {}{}",
-            self.local.node_id,
-            self.restart_cost()
-        )
-    }
-
-    /// Describes the problem if follower `id` has lost its Raft log under the current leader. That matters only to a
-    /// membership change, so `change_blocker` reports it and `problems` does not.
-    fn lost_log(&self, id: u16) -> Option<String> {
-        let leadership = self.leadership.as_ref()?;
-        if !leadership.lost_log.contains(&id) {
-            return None;
-        }
-
-        let cost = self.restart_cost();
-        Some(format!(
-            "node {id} lost its Raft log in a restart and cannot apply membership changes until \
-             the next election; restart Chronik on the leader, node {}{cost}",
+            "a membership change was accepted but not committed; restart Chronik on the leader, \
+             node {}{IN_A_TURN}",
             self.local.node_id
-        ))
-    }
-
-    /// Describes the problem if the local server sends Raft messages to an old address of node `id`. A replicating
-    /// version has a replacement's address from its addition, and any other server that has moved counts as down.
-    fn moved(&self, id: u16) -> Option<String> {
-        if self.is_replicated || !self.moved_peers.contains(&id) {
-            return None;
-        }
-
-        let me = self.local.node_id;
-        let cost = self.restart_cost();
-        Some(format!(
-            "node {me} still connects to the old address of node {id}; restart Chronik on node \
-             {me}{cost}"
-        ))
+        )
     }
 
     /// Describes a disagreement between the local server and `peer` about the leader or the voters.
     fn problem(&self, peer: &ChronikMemberView) -> Option<String> {
         let local = &self.local;
-        let cost = self.restart_cost();
 
         if local.is_leader && peer.is_leader {
             let me = local.node_id;
             let id = peer.node_id;
             return Some(format!(
                 "nodes {me} and {id} both claim to be the leader; restart Chronik on both, one at \
-                 a time{cost}"
+                 a time{IN_A_TURN}"
             ));
         }
 
@@ -290,12 +220,12 @@ impl ChronikMemberViews {
             return None;
         }
         if local.is_leader {
-            return Some(missed_change(peer, local, cost));
+            return Some(missed_change(peer, local));
         }
         // The local server is a follower. If it differs from the leader and from the majority, it has missed a change.
         // If the majority shares its voters, the leader has missed one, which the leader's own agent reports.
         if peer.is_leader && !self.is_in_majority() {
-            return Some(missed_change(local, peer, cost));
+            return Some(missed_change(local, peer));
         }
         None
     }
@@ -320,13 +250,13 @@ impl ChronikMemberViews {
     }
 }
 
-fn missed_change(follower: &ChronikMemberView, leader: &ChronikMemberView, cost: &str) -> String {
+fn missed_change(follower: &ChronikMemberView, leader: &ChronikMemberView) -> String {
     let ChronikMemberView {
         node_id, voters, ..
     } = follower;
     format!(
         "node {node_id} missed a membership change: it has voters {voters:?} and the leader has \
-         {:?}; restart Chronik on node {node_id}{cost}",
+         {:?}; restart Chronik on node {node_id}{IN_A_TURN}",
         leader.voters
     )
 }
@@ -347,7 +277,7 @@ mod tests {
             (4, ChronikPeerProbe::Down),
         ]);
         let message = "node 3 missed a membership change: it has voters {1, 2, 3} and the leader has {1, 2, 3, 4}; \
-                       restart Chronik on node 3, which makes its partitions unavailable meanwhile";
+                       restart Chronik on node 3, in a turn: run `chronik-agent maintenance restart` on its host";
         views.handle_peers(peers.clone());
         assert_eq!(
             (views.change_blocker(None).as_deref(), views.problems()),
@@ -364,7 +294,7 @@ mod tests {
         for (third, is_disputed) in [
             (up(3, false, THREE), false),
             (up(3, false, FOUR), true),
-            ((3, ChronikPeerProbe::Stopped), true),
+            ((3, ChronikPeerProbe::Down), true),
         ] {
             let mut views = node_1(false, THREE);
             views.handle_peers([up(2, false, FOUR), third].into());
@@ -396,49 +326,12 @@ mod tests {
     }
 
     #[test]
-    fn only_restart_under_current_leader_blocks_changes() {
-        let running = || ChronikPeerProbe::Up(view(2, false, THREE));
-        for (history, blocks) in [
-            ([running(), ChronikPeerProbe::Stopped, running()], true),
-            ([running(), ChronikPeerProbe::Down, running()], false),
-            (
-                [
-                    ChronikPeerProbe::Stopped,
-                    ChronikPeerProbe::Stopped,
-                    running(),
-                ],
-                false,
-            ),
-            (
-                [
-                    running(),
-                    ChronikPeerProbe::Stopped,
-                    ChronikPeerProbe::Stopped,
-                ],
-                false,
-            ),
-        ] {
-            let mut views = node_1(true, THREE);
-            for peer in history {
-                views.handle_peers([(2, peer)].into());
-            }
-            assert_eq!(
-                (views.change_blocker(None).is_some(), views.problems()),
-                (blocks, vec![])
-            );
-            views.handle_local(view(1, false, THREE));
-            views.handle_local(view(1, true, THREE));
-            assert_eq!(views.change_blocker(None), None);
-        }
-    }
-
-    #[test]
     fn second_leader_or_unknown_member_blocks_changes() {
         for (peer, message) in [
             (
                 up(2, true, THREE),
-                "nodes 1 and 2 both claim to be the leader; restart Chronik on both, one at a time, which makes its \
-                 partitions unavailable meanwhile",
+                "nodes 1 and 2 both claim to be the leader; restart Chronik on both, one at a time, in a turn: run \
+                 `chronik-agent maintenance restart` on its host",
             ),
             (
                 (2, ChronikPeerProbe::Unknown("status 502".to_owned())),
@@ -459,18 +352,6 @@ mod tests {
         assert_eq!(views.problems(), [views.uncommitted_change()]);
         views.handle_local(view(1, true, FOUR));
         assert!(views.problems().is_empty());
-    }
-
-    #[test]
-    fn old_address_blocks_changes_only_without_replication() {
-        let mut views = node_1(true, THREE);
-        views.handle_peers([up(3, false, THREE)].into());
-
-        views.moved_peers = vec![3];
-        assert!(views.change_blocker(None).is_some());
-
-        views.is_replicated = true;
-        assert_eq!(views.change_blocker(None), None);
     }
 
     fn node_1(is_leader: bool, voters: &[u16]) -> ChronikMemberViews {

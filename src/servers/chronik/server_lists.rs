@@ -1,8 +1,5 @@
 //! Reads each server's version and partitions in the background, because a long list takes longer than a poll may.
 
-#[cfg(test)]
-mod model_check;
-
 use std::{
     collections::BTreeMap,
     sync::Arc,
@@ -13,10 +10,8 @@ use chronik_os::clock::now;
 use tokio::{sync::watch, task::JoinSet, time::timeout};
 
 use super::{
-    admin_api::{AdminApi, Partition, STATUS_TIMEOUT, Status, pause_after},
-    default_topic::{self, EmptyPartitions, Observation},
+    admin_api::{AdminApi, STATUS_TIMEOUT, Status, pause_after},
     in_sync::InSyncTracker,
-    versions::{Behaviour, ClusterRules},
 };
 use crate::driver::{PROBE_TIMEOUT, ServerRequestError};
 
@@ -24,10 +19,8 @@ use crate::driver::{PROBE_TIMEOUT, ServerRequestError};
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The latest replies of each server, and the requests in progress.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct ServerLists {
-    /// The local server's port, which the others are assumed to use too.
-    kafka_port: u16,
     servers: watch::Sender<Servers>,
     requests: watch::Sender<JoinSet<()>>,
 }
@@ -45,7 +38,6 @@ struct Server {
     /// The earliest time for the next request.
     due: Option<Instant>,
     in_sync: InSyncTracker,
-    default_topic: EmptyPartitions,
     /// The API at which it was last asked, if it is a peer.
     peer: Option<AdminApi>,
     /// Its latest view, and the time of the first of the consecutive lists that showed it.
@@ -67,7 +59,7 @@ struct RaftView {
 /// The result of the latest request for a server's partitions.
 #[derive(Debug, Clone, Default)]
 pub(super) enum List {
-    /// No request has finished, or the server is a peer whose version does not replicate, so its list is not read.
+    /// No request has finished.
     #[default]
     Unknown,
     /// The server does not answer at its address.
@@ -84,7 +76,6 @@ pub(super) enum List {
 #[derive(Debug)]
 pub(super) enum Source {
     Local(AdminApi),
-    /// Its partitions are read only if they show the in-sync replicas.
     Peer(AdminApi),
 }
 
@@ -97,14 +88,6 @@ struct Reply {
 }
 
 impl ServerLists {
-    pub(super) fn new(kafka_port: u16) -> Self {
-        Self {
-            kafka_port,
-            servers: watch::Sender::default(),
-            requests: watch::Sender::default(),
-        }
-    }
-
     pub(super) fn get(&self) -> watch::Ref<'_, Servers> {
         self.servers.borrow()
     }
@@ -182,21 +165,13 @@ impl ServerLists {
         });
 
         let servers = self.servers.clone();
-        let kafka_port = self.kafka_port;
         self.requests.send_modify(|requests| {
             // Reap the finished requests.
             while requests.try_join_next().is_some() {}
             requests.spawn(async move {
                 let reply = source.query(id).await;
-                let observation = source
-                    .observe_default_topic(id, &reply.list, kafka_port)
-                    .await;
-
                 servers.send_modify(|servers| {
                     let server = servers.0.entry(id).or_default();
-                    server
-                        .default_topic
-                        .observe(observation, reply.pause, now());
                     server.record(id, reply, now());
                 });
             });
@@ -228,12 +203,6 @@ impl Servers {
         self.0.get(&id).is_some_and(|server| server.is_stalled)
     }
 
-    /// Returns false for a partition of `chronik-default` that is known to be empty.
-    pub(super) fn needs_protection(&self, partition: &Partition) -> bool {
-        let holder = default_topic::sole_holder(partition).and_then(|id| self.0.get(&id));
-        !holder.is_some_and(|server| server.default_topic.contains(partition))
-    }
-
     /// Describes a stalled server that hears the leader, but replies to another address. See `first_start`.
     pub(super) fn stale_snapshot(&self) -> Option<String> {
         let mut stalled = self.0.iter().filter(|(_, server)| server.is_stalled);
@@ -262,12 +231,6 @@ impl Servers {
     /// ignores its list.
     fn review(&mut self, voters: &[u16]) {
         self.0.retain(|id, _| voters.contains(id));
-
-        // Without replication, no server is marked as stalled. In 2.10, a server whose address has changed follows no
-        // leader, but still serves its partitions.
-        if !ClusterRules::of(&self.versions()).is_replicated {
-            return;
-        }
 
         let views = Vec::from_iter(self.0.values().filter_map(Server::listed_view));
         let majority = voters.len() / 2 + 1;
@@ -394,18 +357,7 @@ impl Server {
 }
 
 impl Source {
-    async fn observe_default_topic(&self, id: u16, list: &List, kafka_port: u16) -> Observation {
-        let (Self::Local(api) | Self::Peer(api)) = self;
-
-        match list {
-            List::Finished { status, .. } => default_topic::ask(id, status, api, kafka_port).await,
-            List::Absent => Observation::Absent,
-            List::Unknown | List::Failed(_) => Observation::Unknown,
-        }
-    }
-
-    /// Reads the list of the server with node id `id`. A peer is first asked for its id and its version, and its list
-    /// is read only if that version replicates, because only then does it show the in-sync replicas.
+    /// Reads the list of the server with node id `id`. A peer is first asked for its id and its version.
     async fn query(&self, id: u16) -> Reply {
         let peer = match self {
             Self::Local(api) => return read_list(api).await,
@@ -420,16 +372,6 @@ impl Source {
             Ok(version) => version,
             Err(error) => return Reply::failed(error),
         };
-
-        let is_replicated =
-            Behaviour::of(&version).is_some_and(|behaviour| behaviour.is_replicated);
-        if !is_replicated {
-            return Reply {
-                version: Some(version),
-                list: List::Unknown,
-                pause: Duration::ZERO,
-            };
-        }
 
         let mut reply = read_list(&api).await;
         reply.version = Some(version);

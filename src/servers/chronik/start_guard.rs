@@ -20,13 +20,12 @@ use tokio::sync::watch;
 
 use super::{
     admin_api::{AdminApi, Partition, STATUS_TIMEOUT, Status},
+    data_format::{self, Stored},
     first_copy::{self, FirstCopy},
     first_start::FirstStart,
     join_wait::JoinWait,
     moved_server::{self, Outcome},
     replacement_settings,
-    topic_store::{self, TopicStore},
-    upgrade_check::{self, DATA_VERSION, DataOrigin},
     versions::{ClusterRules, Version},
 };
 use crate::{
@@ -40,8 +39,6 @@ use crate::{
     subprocess,
 };
 
-const UNCHECKED_VERSION: &str = "warning: cannot tell which Chronik this command starts, and 2.12 or later would lose \
-                                 messages on this data: name `chronik-server` itself in the command";
 const VERSION_TIMEOUT: Duration = Duration::from_secs(20);
 /// Enough for the version, and for any wrapper script.
 const MAX_TEXT_BYTES: usize = 64 << 10;
@@ -92,28 +89,23 @@ impl ChronikStartGuard {
 
     /// Decides whether the server may start, without using the cached veto.
     ///
-    /// Returns `Ok(None)` if it can start as it is, and otherwise a step that stores its topics or watches its first copy.
-    /// An obstacle means that its version does not fit the data or the other servers, that it would delete messages, or
-    /// that it must wait. A joining server is one without data, in a cluster that it did not found.
+    /// Returns `Ok(None)` if it can start as it is, and otherwise a step that watches its first copy. An obstacle means
+    /// that its version does not fit the data or the other servers, or that it must wait. A joining server is one
+    /// without data, in a cluster that it did not found.
     async fn check_now(
         &self,
         start: &ServerStart<'_>,
     ) -> Result<Option<Box<dyn StartStep>>, StartVeto> {
         let dir = data_dir(start.dir, start.outputs, start.set);
         let installed = installed_version(start.command, start.env).await;
-        let origin = data_origin(&dir, start.set)?;
+        let stored = Stored::read(&dir, start.set).map_err(|why| Refused.because(why))?;
 
-        // A member with data from a replicating version stores its own topics, so it can restart without the other
-        // voters' lists of partitions. Every other server asks for those lists, except at the first start of a new
-        // cluster (`is_first`), which has no topics.
-        // One whose first copy is unconfirmed needs them to see whether the others have a leader.
         let new_address = own_address(start).filter(|address| {
-            origin == DataOrigin::Replicated && moved_server::has_moved(start.outputs, address)
+            stored != Stored::Nothing && moved_server::has_moved(start.outputs, address)
         });
-        let needs_lists = start.is_joining
-            || new_address.is_some()
-            || origin != DataOrigin::Replicated
-            || start.dir.join(FIRST_COPY_FILE).exists();
+        // A server whose first copy is unconfirmed needs the lists to see whether the others have a leader.
+        let needs_lists =
+            start.is_joining || new_address.is_some() || start.dir.join(FIRST_COPY_FILE).exists();
         let others = self.other_voters(start);
         let peers = if start.is_first {
             Vec::new()
@@ -125,49 +117,17 @@ impl ChronikStartGuard {
         };
 
         let versions = Vec::from_iter(peers.iter().filter_map(|peer| peer.version));
-        if let Some(installed) = installed
-            && let Some(reason) = upgrade_check::refusal(installed, origin, &versions)
-        {
-            return Err(Refused.because(reason).into());
-        }
+        data_format::check(installed, stored, &versions).map_err(|why| Refused.because(why))?;
 
-        // A wrapper can hide the installed version. Another voter's version then stands in for it. If no version is
-        // known, the server is assumed to forget its topics, unless its data is from a replicating version.
-        let likely_version = installed.or(versions.first().copied());
-        let forgets_topics = origin != DataOrigin::Replicated
-            && likely_version.is_none_or(|version| version.behaviour().forgets_topics);
-
-        if start.is_joining || forgets_topics {
-            require_list(&peers, start.is_joining).map_err(|why| Delayed.because(why))?;
+        // A joining or moved server may have to wait, until it leads no partition.
+        if start.is_joining {
+            require_list(&peers).map_err(|why| Delayed.because(why))?;
         }
-        // No topics need storing. A joining or moved server may still have to wait, until it leads no partition.
-        if !forgets_topics {
-            if let Some(address) = new_address {
-                check_moved_server(start, address, &peers)?;
-            }
-            self.await_failover(start, &peers)?;
-            return Ok(self.guard_first_copy(start, &peers)?);
+        if let Some(address) = new_address {
+            check_moved_server(start, address, &peers)?;
         }
-
-        // Storing the topics rearranges the server's metadata log, which must not happen while the server runs.
-        if self.api.health(PROBE_TIMEOUT).await.is_ok() {
-            let obstacle = Delayed.because(format!(
-                "Chronik already runs at {}: stop that process; a wrapper script must start it \
-                 with the shell's `exec`",
-                self.api.client.url()
-            ));
-            return Err(obstacle.into());
-        }
-
-        // `open` writes nothing. It refuses the start if the server would delete the messages of an unknown topic.
-        let lists = peers.into_iter().filter_map(Peer::into_list).collect();
-        let store = TopicStore::open(self.api.clone(), others, dir, start.me, lists)?;
-        Ok(Some(Box::new(StoreTopics {
-            store,
-            dir: start.dir.into(),
-            outputs: start.outputs.to_vec(),
-            is_unchecked: installed.is_none() && origin == DataOrigin::Unreplicated,
-        })))
+        self.await_failover(start, &peers)?;
+        Ok(self.guard_first_copy(start, &peers)?)
     }
 
     fn other_voters(&self, start: &ServerStart<'_>) -> BTreeMap<u16, Option<AdminApi>> {
@@ -305,6 +265,13 @@ impl StartGuard for ChronikStartGuard {
         })
     }
 
+    fn unsupported_server(&self) -> BoxFuture<'_, Option<String>> {
+        Box::pin(async {
+            let version = self.api.version(PROBE_TIMEOUT).await.ok()?;
+            Version::parse(&version)?.unsupported()
+        })
+    }
+
     fn objection(&self) -> BoxFuture<'_, String> {
         Box::pin(async {
             let mut changes = self.objection.subscribe();
@@ -328,48 +295,12 @@ impl StartStep for RemoveMarker {
     }
 }
 
-/// Writes the topics of a server that forgets them.
-struct StoreTopics {
-    store: TopicStore,
-    dir: PathBuf,
-    outputs: Vec<PathBuf>,
-    /// True if the data is from 2.10, and the command hides which version will open it.
-    is_unchecked: bool,
-}
-
-impl StartStep for StoreTopics {
-    fn run(self: Box<Self>, notes: &mut Vec<String>) -> io::Result<BoxFuture<'static, ()>> {
-        let Self {
-            mut store,
-            dir,
-            outputs,
-            is_unchecked,
-        } = *self;
-        if is_unchecked {
-            notes.push(UNCHECKED_VERSION.to_owned());
-        }
-
-        // Before a first start, only the file that has just been rendered shows a directory that the user has chosen.
-        // The built-in template puts any `--set data_dir` into that file too. `prepare_start` writes the topics into
-        // Chronik's metadata log. The returned future keeps them up to date while the server runs.
-        store.prepare_start(data_dir(&dir, &outputs, &[]), notes)?;
-        Ok(Box::pin(store.follow_server()))
-    }
-}
-
 impl Peer {
     fn status_with_leader(&self) -> Option<&Status> {
         let PeerList::Listed(status) = &self.list else {
             return None;
         };
         status.leader_id.is_some().then_some(status)
-    }
-
-    fn into_list(self) -> Option<(u16, Status)> {
-        let PeerList::Listed(status) = self.list else {
-            return None;
-        };
-        Some((self.id, status))
     }
 }
 
@@ -465,12 +396,8 @@ async fn query_peer(id: u16, peer: Option<&AdminApi>, needs_list: bool) -> Peer 
     Peer { id, version, list }
 }
 
-/// Succeeds if a peer has listed the topics, or the server may start without such a list. Otherwise says why it must
-/// wait.
-///
-/// A joining server waits unless it has no peers. An existing member waits only while a majority runs without it and
-/// withholds the list, so that the wait cannot keep a cluster down.
-fn require_list(peers: &[Peer], is_joining: bool) -> Result<(), String> {
+/// Succeeds if a peer has listed the partitions, or there is none. Otherwise says why a joining server must wait.
+fn require_list(peers: &[Peer]) -> Result<(), String> {
     let mut withheld = Vec::new();
     let mut absent = Vec::new();
     for peer in peers {
@@ -481,13 +408,7 @@ fn require_list(peers: &[Peer], is_joining: bool) -> Result<(), String> {
         }
     }
 
-    let voters = peers.len() + 1;
-    let must_wait = if is_joining {
-        voters > 1
-    } else {
-        withheld.len() > voters / 2
-    };
-    if !must_wait {
+    if peers.is_empty() {
         return Ok(());
     }
 
@@ -503,8 +424,8 @@ fn require_list(peers: &[Peer], is_joining: bool) -> Result<(), String> {
         withheld
     };
     Err(format!(
-        "the server could lose messages if it started without the topics, and no voter lists them: \
-         {fix} ({})",
+        "this empty server would delete the messages of a partition that it leads, and no voter \
+         lists the partitions: {fix} ({})",
         errors.join("; ")
     ))
 }
@@ -523,34 +444,6 @@ fn data_dir(attested: &Path, outputs: &[PathBuf], set: &[(String, String)]) -> P
     // The file may be from a time when the volume was mounted elsewhere.
     let configured = configured.filter(|dir| dir.starts_with(attested));
     given.or(configured).unwrap_or_else(|| attested.to_owned())
-}
-
-/// Infers from the files in `dir` which version wrote the data. `--set data_version` counts only if there is data and
-/// it lacks the marks of a replicating version.
-fn data_origin(dir: &Path, set: &[(String, String)]) -> Result<DataOrigin, Obstacle> {
-    let has = |name: &str| dir.join(name).exists();
-    // Only replicating versions create these two entries.
-    if has("catalog-raft") || has("leader-epochs") {
-        return Ok(DataOrigin::Replicated);
-    }
-    if !has("metadata_wal") && !has("wal") {
-        return Ok(DataOrigin::Empty);
-    }
-
-    if let Some((_, text)) = set.iter().find(|(key, _)| key == DATA_VERSION) {
-        let problem =
-            format!("--set {DATA_VERSION}={text:?} is not a version: write one such as 2.16.2");
-        return Version::parse(text)
-            .map(DataOrigin::of)
-            .ok_or_else(|| Refused.because(problem));
-    }
-
-    // `exec` stores topics only for a version that forgets them, and such a version does not replicate.
-    Ok(if topic_store::exists(dir) {
-        DataOrigin::Unreplicated
-    } else {
-        DataOrigin::Unknown
-    })
 }
 
 /// Runs `chronik-server --version`. Returns `None` if a container or a script hides the program, or if it fails or
@@ -617,7 +510,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn member_waits_for_the_topics_only_while_a_majority_runs() {
+    fn joining_server_waits_for_a_list_of_the_partitions() {
         let listed: fn() -> PeerList = || {
             PeerList::Listed(Status {
                 nodes: Vec::new(),
@@ -628,19 +521,18 @@ mod tests {
         let withheld: fn() -> PeerList = || PeerList::Withheld(String::new());
         let absent: fn() -> PeerList = || PeerList::Absent(String::new());
 
-        for (others, member_starts, newcomer_starts) in [
-            ([listed, withheld], true, true),
-            ([withheld, withheld], false, false),
-            ([withheld, absent], true, false),
-            ([absent, absent], true, false),
+        for (others, starts) in [
+            ([listed, withheld], true),
+            ([withheld, withheld], false),
+            ([withheld, absent], false),
+            ([absent, absent], false),
         ] {
             let peers = others.map(|list| Peer {
                 id: 0,
                 version: None,
                 list: list(),
             });
-            let starts = [false, true].map(|is_joining| require_list(&peers, is_joining).is_ok());
-            assert_eq!(starts, [member_starts, newcomer_starts], "{peers:?}");
+            assert_eq!(require_list(&peers).is_ok(), starts, "{peers:?}");
         }
     }
 }

@@ -100,7 +100,7 @@ impl RunningServer {
     }
 
     /// Returns the present address of each member for which the server has another.
-    pub(super) fn moved_peers(&self) -> BTreeMap<u16, String> {
+    fn moved_peers(&self) -> BTreeMap<u16, String> {
         let mut moved = self.poll.peers.clone();
         moved.retain(|number, new| self.peers.get(number).is_some_and(|old| old != new));
         moved

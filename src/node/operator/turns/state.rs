@@ -68,7 +68,7 @@ impl Turns {
         }
     }
 
-    /// Compares the members' addresses with those that the local server has, and gives `driver` the result.
+    /// Compares the members' addresses with those that the local server has.
     pub(crate) fn handle_poll(
         &self,
         driver: &dyn Driver,
@@ -93,9 +93,6 @@ impl Turns {
         };
         self.server
             .send_modify(|server| server.handle_poll(poll, now));
-
-        let moved = Vec::from_iter(self.server.borrow().moved_peers().into_keys());
-        driver.observe_moved_peers(&moved);
     }
 
     pub(crate) fn handle_server_stop(&self) {

@@ -94,7 +94,7 @@ fn writes_with_one_copy_need_an_operator() {
 
 #[test]
 fn other_versions_need_an_operator() {
-    for version in [Version::SingleCopy, Version::Newer] {
+    for version in [Version::TooOld, Version::Uncheckable] {
         let cluster = Cluster { version, ..USUAL };
 
         assert_eq!(explore(cluster, None), Ok(0));
@@ -132,9 +132,10 @@ enum Mutant {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Version {
-    SingleCopy,
+    TooOld,
     Current,
-    Newer,
+    /// A newer version, whose copies cannot be compared.
+    Uncheckable,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -347,12 +348,12 @@ impl World {
         }
 
         if mutant == Some(Mutant::AnyVersion) {
-            return placement.replicated();
+            return placement;
         }
         match self.cluster.version {
-            Version::SingleCopy => placement,
-            Version::Current => placement.replicated(),
-            Version::Newer => placement.replicated().with_unknown_version(String::new()),
+            Version::TooOld => placement.without_changes(String::new()),
+            Version::Current => placement,
+            Version::Uncheckable => placement.with_unknown_version(String::new()),
         }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Three voters hold one partition each, and a fourth host waits. Servers stop, hosts fail and return, and disks are lost.
 //! The agents make every automatic change, and an operator makes every request, but consents only to a replacement.
-//! The server keeps one copy, or replicates, or has a version whose members must not be changed.
+//! The partitions have one replica or three, or the server has a version whose members must not be changed.
 
 use crate::{
     admission::{
@@ -26,7 +26,7 @@ const UNSUPPORTED: &str = "the members of an unsupported version are changed";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Server {
-    SingleCopy,
+    OneReplica,
     /// Every voter holds every partition. A takeover may reassign them all, so it still needs consent.
     Replicated,
     Unsupported,
@@ -39,8 +39,6 @@ enum Mutant {
     NewOrdinal,
     /// A waiting server is added without consent, as for other servers.
     FreeGrowth,
-    /// A member that is down holds nothing.
-    IgnoreDownMembers,
     /// A stopped server is taken over although its agent is alive.
     StoppedIsDead,
     /// Every waiting server counts as empty.
@@ -109,7 +107,7 @@ impl World {
                 [member(ordinal)].into(),
                 current,
             );
-            groups.extend((is_up || mutant != Mutant::IgnoreDownMembers).then_some(group));
+            groups.push(group);
         }
         if self.server == Server::Replicated {
             let holders = (0..VOTERS).map(member).collect();
@@ -121,9 +119,11 @@ impl World {
                 current,
             )];
         }
+        if mutant == Mutant::ReplicasSuffice {
+            groups.retain(|group| group.current.len() != 2);
+        }
         observation.facts.placement = Placement {
             is_pinned: mutant != Mutant::FreeGrowth,
-            is_replicated: self.server == Server::Replicated && mutant != Mutant::ReplicasSuffice,
             unsupported: (self.server == Server::Unsupported).then(String::new),
             ..Placement::new(groups, None)
         };
@@ -248,16 +248,15 @@ fn explore(server: Server, mutant: Mutant) -> Result<usize, &'static str> {
 
 #[test]
 fn replacement_keeps_the_survivors_data_and_nothing_is_lost_without_consent() {
-    assert!(explore(Server::SingleCopy, Mutant::None).unwrap() > 0);
+    assert!(explore(Server::OneReplica, Mutant::None).unwrap() > 0);
     for (mutant, violation) in [
         (Mutant::NewOrdinal, REASSIGNED),
         (Mutant::FreeGrowth, REASSIGNED),
-        (Mutant::IgnoreDownMembers, UNANNOUNCED),
         (Mutant::StoppedIsDead, DUPLICATE),
         (Mutant::WaitingIsEmpty, MIXED),
     ] {
         assert_eq!(
-            explore(Server::SingleCopy, mutant),
+            explore(Server::OneReplica, mutant),
             Err(violation),
             "{mutant:?}"
         );

@@ -489,7 +489,7 @@ impl ChangeApplier {
 
     /// Makes a planned change, normally through the driver.
     ///
-    /// A takeover gives a listed member's number to an empty server. The driver prepares it, which in a replicating
+    /// A takeover gives a listed member's number to an empty server. The driver prepares it, which in
     /// Chronik removes the node and adds it again, and the agents then record the number's new owner. For a kind of
     /// server that joins by itself, an admission, or the removal of a server that has not joined yet, changes only the
     /// pending joins.
@@ -565,7 +565,7 @@ impl ChangeApplier {
             .members
             .get(&joiner.node)
             .ok_or_else(agent_gone)?;
-        // A replicating Chronik removes the node and adds it again, so that its leader forgets the node's old log.
+        // Chronik removes the node and adds it again, so that its leader forgets the node's old log.
         self.driver
             .prepare_takeover(number, &successor.endpoints)
             .await?;
