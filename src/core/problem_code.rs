@@ -84,6 +84,8 @@ codes! {
         "Free space in `--state-dir`, repair its disk, or put it back";
     CopiesMissing = "copies_missing", "The server in a seat has not reported data, or fails its endpoint check",
         "Start it, and have it [report its data](../how-to/own-server.md) once it has a copy";
+    CopyIncomplete = "copy_incomplete", "A Chronik server lacks messages that a partition's leader has, although it counts as in sync",
+        "[Replace its data](../servers/chronik.md#a-copy-with-a-gap)";
     CrashLoop = "crash_loop", "A server exits after each start",
         "Read the server's log";
     CreatorMissing = "creator_missing", "The cluster of a server that starts from its seat is not known to be created",

@@ -10,6 +10,7 @@ mod launcher;
 mod local_server;
 mod old_data;
 mod preconditions;
+mod process_tree;
 mod recorder;
 mod recovery;
 mod resume_record;

@@ -10,7 +10,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use chronik_core::node::Endpoints;
+use chronik_core::{node::Endpoints, shared_state::server_start::CopyDoubt};
 use chronik_rules::{
     certificate::PlainPeerCause,
     defrag::Database,
@@ -129,12 +129,31 @@ pub trait StartGuard: Debug + Send + Sync {
     /// Waits until the server, which has started, must stop again. Returns the reason.
     fn objection(&self) -> BoxFuture<'_, String>;
 
+    /// Returns what is known about the server, which has started.
+    fn facts(&self) -> ServerFacts;
+
+    /// Returns true if the server that `command` starts is stopped with SIGKILL, because its own shutdown loses data.
+    fn is_stopped_by_kill(&self, command: &[OsString]) -> bool;
+
     /// Returns true if `command` and the generated files have the settings that `--auto-replace` relies on.
     fn has_replacement_settings(
         &self,
         command: &std::process::Command,
         outputs: &[PathBuf],
     ) -> bool;
+}
+
+/// What a [`StartGuard`] has found out about the running server.
+#[derive(Debug, Clone, Default)]
+pub struct ServerFacts {
+    /// True if this process has started without the list of voters.
+    pub is_joining: bool,
+    /// Why its copy of the data does not count, or cannot be compared with the others.
+    pub copy_doubt: Option<CopyDoubt>,
+    /// True if it has long stopped answering, while the others work.
+    pub is_hung: bool,
+    /// True if it holds schemas, which a restart loses.
+    pub has_schemas: bool,
 }
 
 /// Why a server must not start although the bootstrap decision allows it.
@@ -179,6 +198,6 @@ pub trait StartStep: Send {
     /// Changes the server's command for this start alone.
     fn configure(&self, _command: &mut std::process::Command) {}
 
-    /// Returns the work that must continue beside the running server. Messages for the operator go to `notes`.
-    fn run(self: Box<Self>, notes: &mut Vec<String>) -> io::Result<BoxFuture<'static, ()>>;
+    /// Returns the work that must continue beside the running server.
+    fn run(self: Box<Self>) -> io::Result<BoxFuture<'static, ()>>;
 }

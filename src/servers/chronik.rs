@@ -1,15 +1,21 @@
 //! Driver for Chronik, using its admin API. `versions` says how its releases differ.
 //!
-//! Its `StartGuard` checks the version, and holds an empty server back until it leads no partition (`join_wait`).
+//! Its `StartGuard` checks the version, and holds an empty server back until it leads no partition (`join_wait`). It then
+//! watches the running server (`server_watch`), and compares its copy with the others (`copy_check`).
 
 mod admin_api;
+mod copy_check;
+mod copy_rule;
 mod data_format;
 mod default_data_dir;
 pub(super) mod descriptor;
+mod failover;
 mod first_copy;
 mod first_start;
 mod in_sync;
 mod join_wait;
+mod kafka;
+mod log_files;
 mod member_changes;
 mod merge_user_config;
 mod moved_server;
@@ -17,11 +23,13 @@ mod partitions;
 mod raft_config_comparison;
 mod replacement_settings;
 mod server_lists;
+mod server_watch;
+mod spread;
 mod start_guard;
 mod versions;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io,
     time::{Duration, Instant},
 };
@@ -34,6 +42,7 @@ use tokio::{net::TcpStream, sync::watch, time::timeout};
 
 use self::{
     admin_api::{AdminApi, HEALTH, REQUEST_TIMEOUT, STATUS_TIMEOUT},
+    kafka::KafkaPort,
     member_changes::MemberChanges,
     raft_config_comparison::{ChronikMemberView, ChronikMemberViews, ChronikPeerProbe, IN_A_TURN},
     server_lists::{List, ServerLists, Source},
@@ -49,7 +58,7 @@ use super::{
     kind::Kind,
     running_settings::{NODE_ID, RunningSettings, SettingsFuture},
 };
-use crate::default_endpoints::chronik::RAFT;
+use crate::default_endpoints::chronik::{KAFKA, RAFT};
 
 /// Timeout for the TCP connection that checks whether a Chronik server's Raft port is open after its API has failed to
 /// respond. It is short, because the failed request may have used most of the time allowed for the poll or probe.
@@ -59,8 +68,8 @@ const _: () = assert!(
 );
 /// How long a poll waits for the other servers' lists. A server that is down is known to be absent by then.
 const PLACEMENT_TIMEOUT: Duration = Duration::from_millis(1_700);
-const HANG_HINT: &str =
-    "if this lasts for more than a minute, Chronik is probably hung and must be killed";
+const HANG_HINT: &str = "`exec` restarts a server that hangs while the others work, unless it has schemas or \
+     maintenance mode is on; if this lasts for more than a minute, kill it with SIGKILL";
 /// Chronik can take minutes to recover its logs.
 const RECOVERY_HINT: &str =
     "Chronik opens its API after it has recovered its logs; its own log shows the progress";
@@ -83,6 +92,7 @@ const CAPABILITIES: admission::ReconfigCapabilities = admission::ReconfigCapabil
 #[derive(Debug)]
 struct Chronik {
     api: AdminApi,
+    kafka: KafkaPort,
     /// The Raft address that the agent advertises.
     raft_addr: Option<String>,
     /// The voters and the claim to leadership that each member has reported at `/admin/health`.
@@ -97,6 +107,7 @@ impl Chronik {
     fn new(api: AdminApi, own: &Endpoints) -> Self {
         let raft_addr = RAFT.of(own).map(|(_, address)| address.to_owned());
         Self {
+            kafka: KafkaPort::beside(&api, kafka_port(own)),
             api,
             raft_addr,
             member_views: watch::Sender::default(),
@@ -386,6 +397,38 @@ impl Chronik {
             .find(|id| servers.version(*id).is_none())
     }
 
+    /// Has every voter that stays copy every partition. Fails until they have, so that `change` is made only then.
+    async fn spread_partitions(&self, change: &MemberChange) -> Result<(), ServerRequestError> {
+        if !self.rules().can_reassign {
+            return Ok(());
+        }
+
+        let me = self.member_views.borrow().local_id();
+        let mut staying = BTreeSet::from_iter(self.member_views.borrow().running_peers());
+        staying.insert(me);
+        let lists = BTreeMap::from_iter(staying.iter().map(|id| (*id, self.lists.get().list(*id))));
+        if let MemberChange::Remove { member, .. } = change {
+            staying.retain(|id| id.to_string() != *member);
+        }
+
+        let fault = match spread::next_step(me, &lists, &staying) {
+            spread::Step::Done => return Ok(()),
+            spread::Step::Wait(reason) => Fault::NotReady(reason),
+            spread::Step::Reassign(partitions) => {
+                match self.kafka.reassign(&Vec::from_iter(&partitions)).await {
+                    Ok(()) => {
+                        Fault::NotReady("every voter first copies every partition".to_owned())
+                    }
+                    Err(fault) => Fault::Refused(format!(
+                        "give every voter every partition with a Kafka client first, because the \
+                         Kafka port {fault}"
+                    )),
+                }
+            }
+        };
+        Err(self.api.fault("", fault))
+    }
+
     /// Returns the means to change the members, once the version of each one that runs is known.
     fn member_changes(&self) -> Result<MemberChanges<'_>, ServerRequestError> {
         // The procedure for a change depends on the version of every server.
@@ -408,6 +451,13 @@ fn others(poll: &ServerPollResult) -> impl Iterator<Item = (u16, &ServerMember)>
         .iter()
         .filter(|member| member.member != poll.identity.member);
     others.filter_map(|member| Some((member.number?, member)))
+}
+
+/// Returns the Kafka port of the server whose agent advertises `endpoints`.
+fn kafka_port(endpoints: &Endpoints) -> u16 {
+    let address = KAFKA.of(endpoints).map(|(_, address)| address);
+    let port = address.and_then(|address| address.rsplit_once(':')?.1.parse().ok());
+    port.unwrap_or(KAFKA.port)
 }
 
 async fn connect(addr: &str) -> io::Result<()> {
@@ -541,7 +591,11 @@ impl Driver for Chronik {
     }
 
     fn change<'a>(&'a self, change: &'a MemberChange, _: Option<u64>) -> ServerChangeFuture<'a> {
-        Box::pin(async { self.member_changes()?.apply(change).await })
+        Box::pin(async {
+            let changes = self.member_changes()?;
+            self.spread_partitions(change).await?;
+            changes.apply(change).await
+        })
     }
 
     fn listed_address(&self, number: u16) -> Option<String> {

@@ -36,6 +36,9 @@ pub enum Fault {
     /// The server refused the request.
     #[error("refused the request ({0}): look at the server's log")]
     Refused(String),
+    /// The driver has begun to prepare a change, which can be made later.
+    #[error("is not ready: {0}")]
+    NotReady(String),
     /// The agent does not work with the server's version. The text says why, and gives the way out.
     #[error("cannot be managed: {0}")]
     Unsupported(String),

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 
 use minicbor::{Decode, Encode};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 /// How the running server was started, and how it can be restarted.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
@@ -27,4 +29,22 @@ pub struct ServerStart {
     /// Why that flag does not restart the server.
     #[n(5)]
     pub hold: Option<String>,
+    /// `None` if its copy of the data is whole, or the servers' own word for that counts.
+    #[n(6)]
+    pub copy_doubt: Option<CopyDoubt>,
+}
+
+/// Why a server's copy of the data is not known to be whole.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum CopyDoubt {
+    /// No comparison with the other servers has found it whole since the server's start.
+    #[n(0)]
+    Uncompared,
+    /// It lacks the data of this name, and will not copy that.
+    #[n(1)]
+    Gap(#[n(0)] String),
+    /// The comparison does not work for this reason, and the server's version is not known to be safe without it.
+    #[n(2)]
+    Incomparable(#[n(0)] String),
 }

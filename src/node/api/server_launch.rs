@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use chronik_core::shared_state::server_start::CopyDoubt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +15,7 @@ pub struct LaunchReport {
     pub id: u32,
     /// The peer address that the server was given for each member number.
     pub peers: BTreeMap<u16, String>,
-    /// True if it has started empty in an existing cluster.
+    /// True if it has started in an existing cluster, without the list of voters.
     #[serde(default)]
     pub is_joining: bool,
     /// True if it has the settings that `--auto-replace` relies on.
@@ -23,6 +24,18 @@ pub struct LaunchReport {
     /// True while `exec` would stop it if another server failed.
     #[serde(default)]
     pub is_copy_unconfirmed: bool,
+    /// True if `exec` can stop it without a loss of data.
+    #[serde(default)]
+    pub stops_safely: bool,
+    /// Why its copy of the data is not known to be whole.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy_doubt: Option<CopyDoubt>,
+    /// True if it has long stopped answering, while the other servers work.
+    #[serde(default)]
+    pub is_hung: bool,
+    /// True if it holds schemas, which a restart loses.
+    #[serde(default)]
+    pub has_schemas: bool,
     /// The counter that `exec` has last stored with the data. A snapshot of that data has a lower one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub counter: Option<u64>,

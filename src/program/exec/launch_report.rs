@@ -47,7 +47,6 @@ pub(super) fn of(server: &LocalServer, decision: &Decision) -> Option<LaunchRepo
     Some(LaunchReport {
         id: rand::random(),
         peers: peers.collect(),
-        is_joining: decision.response.decision == DecisionName::Join,
         restarted_for: std::env::var_os(RESTARTED_FOR).and_then(|text| text.into_string().ok()),
         ..LaunchReport::default()
     })
@@ -101,6 +100,13 @@ async fn repeat(
     loop {
         report.counter = *counter.borrow();
         report.is_copy_unconfirmed = server.dirs.dir.join(FIRST_COPY_FILE).exists();
+        if let Some(guard) = &server.start_guard {
+            let facts = guard.facts();
+            report.is_joining = facts.is_joining;
+            report.copy_doubt = facts.copy_doubt;
+            report.is_hung = facts.is_hung;
+            report.has_schemas = facts.has_schemas;
+        }
         if let Some(seats) = &mut seats
             && let Ok(client) = api.client()
         {

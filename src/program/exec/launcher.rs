@@ -332,12 +332,8 @@ impl<'a> Launcher<'a, '_, '_> {
         ));
         let (mut prepared, mut supervised) = recorded.prepare(self.waiting).await?;
         // This runs the driver's last step before the start, if any, and returns the work that runs beside the server.
-        supervised.companion = preconditions::finish(
-            &supervised.server,
-            step,
-            &mut prepared.command,
-            self.waiting,
-        )?;
+        supervised.companion =
+            preconditions::finish(&supervised.server, step, &mut prepared.command)?;
         Ok(Next::End(End::Start(prepared.command, Some(supervised))))
     }
 
@@ -824,12 +820,8 @@ impl<'a> Launcher<'a, '_, '_> {
                 .await?;
         }
 
-        let companion = preconditions::finish(
-            server,
-            round.start_step.take(),
-            &mut prepared.command,
-            self.waiting,
-        )?;
+        let companion =
+            preconditions::finish(server, round.start_step.take(), &mut prepared.command)?;
         if let Some(restorer) = &opened.restorer {
             // With `recover`, the server makes itself the only voter as it starts. Its whole log is first marked as
             // committed, so that none of it is dropped. With or without `recover`, the journal and the copies of a

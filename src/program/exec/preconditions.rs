@@ -255,20 +255,13 @@ pub(super) fn finish(
     server: &LocalServer,
     step: Option<Box<dyn StartStep>>,
     command: &mut std::process::Command,
-    waiting: &mut WaitProgress<'_, '_>,
 ) -> Result<Option<BoxFuture<'static, ()>>, ExecError> {
     let Some(step) = step else {
         return Ok(None);
     };
 
     step.configure(command);
-
-    let mut notes = Vec::new();
-    let result = step.run(&mut notes);
-    for note in &notes {
-        waiting.note(note);
-    }
-    result.map(Some).map_err(|error| ExecError::File {
+    step.run().map(Some).map_err(|error| ExecError::File {
         what: "cannot use",
         path: server.dirs.dir.clone(),
         error,

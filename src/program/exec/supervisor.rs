@@ -39,6 +39,7 @@ use super::{
     disk_report,
     launch_report::{self, RESTARTED_FOR},
     local_server::LocalServer,
+    process_tree,
     recorder::Recorder,
     recovery::Restorer,
     resume_record::ResumeRecord,
@@ -100,6 +101,8 @@ impl Supervised {
 struct Server {
     child: Child,
     listeners: Vec<unix::Signal>,
+    /// True if every stop is by SIGKILL, because the server's own shutdown loses data.
+    is_stopped_by_kill: bool,
 }
 
 /// What ends a wait for the server.
@@ -128,9 +131,13 @@ pub(super) async fn run(
     output: &mut Output<'_>,
 ) -> io::Result<!> {
     check_program(server)?;
+    let guard = supervised.server.start_guard.as_ref();
+    let is_stopped_by_kill =
+        guard.is_some_and(|guard| guard.is_stopped_by_kill(&supervised.server.command));
     if let Some(launch) = &mut supervised.launch
-        && let Some(guard) = &supervised.server.start_guard
+        && let Some(guard) = guard
     {
+        launch.stops_safely = is_stopped_by_kill;
         let outputs = supervised.server.configuration.outputs();
         launch.has_replacement_settings = guard.has_replacement_settings(server, outputs);
     }
@@ -155,6 +162,7 @@ pub(super) async fn run(
     let server = Server {
         child: tokio::process::Command::from(command).spawn()?,
         listeners,
+        is_stopped_by_kill,
     };
 
     let companion = run_companion(supervised.companion.take());
@@ -231,6 +239,10 @@ impl Server {
         match outcome {
             Ok(cause) => self.restart(cause, &server, bad_starts, api, output).await,
             Err(Interruption::Exited(status)) => status,
+            Err(Interruption::Stop(_)) if self.is_stopped_by_kill => {
+                self.kill().await?;
+                Ok(ExitStatus::default())
+            }
             // A last backup needs a store. Without one, the signal is only passed on.
             Err(Interruption::Stop(signal)) => {
                 let status = match &restorer {
@@ -280,12 +292,13 @@ impl Server {
             RestartCause::Objection(stop_timeout) => stop_timeout,
             RestartCause::BadStart | RestartCause::Defragmentation(_) => SPARE_STOP_TIMEOUT,
         };
-        // The wait ends early if the server exits or `exec` is told to stop. The kill has no effect on a server that is
-        // gone.
-        send_signal(&self.child, Signal::TERM);
-        let interruption = self.during(sleep(stop_timeout)).await;
-        send_signal(&self.child, Signal::KILL);
-        let status = self.child.wait().await?;
+        let mut interruption = Ok(());
+        if !self.is_stopped_by_kill {
+            // The wait ends early if the server exits or `exec` is told to stop.
+            send_signal(&self.child, Signal::TERM);
+            interruption = self.during(sleep(stop_timeout)).await;
+        }
+        let status = self.kill().await?;
         record_stop(server, status).await;
         if let Err(Interruption::Stop(_)) = interruption {
             return Ok(ExitStatus::default());
@@ -307,6 +320,14 @@ impl Server {
             variables.push((RESTARTED_FOR, purpose));
         }
         Err(exec_again(&variables, output))
+    }
+
+    /// Kills the server, unless it has exited, and returns its status.
+    async fn kill(&mut self) -> io::Result<ExitStatus> {
+        if let Some(pid) = pid_of(&self.child) {
+            process_tree::kill(pid);
+        }
+        self.child.wait().await
     }
 
     /// Passes on `signal`, and repeats `work` until the server has exited.
@@ -536,8 +557,12 @@ fn exec_again(variables: &[(&str, String)], output: &mut Output<'_>) -> io::Erro
     exec(this_program())
 }
 
+fn pid_of(child: &Child) -> Option<Pid> {
+    Pid::from_raw(child.id()?.try_into().ok()?)
+}
+
 fn send_signal(child: &Child, signal: Signal) {
-    if let Some(pid) = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)) {
+    if let Some(pid) = pid_of(child) {
         // The server may just have exited.
         kill_process(pid, signal).ok();
     }

@@ -132,12 +132,22 @@ impl<M: Ord> Placement<M> {
     }
 
     /// Makes every membership change need an operator's consent, because the server's version may hold data in ways that
-    /// the agent does not know.
+    /// the agent cannot check.
     #[must_use]
     pub fn with_unknown_version(self, reason: String) -> Self {
         Self {
             unknown_version: Some(reason),
             ..self
+        }
+    }
+
+    /// Stops counting `member` as current, for this reason. It still serves a group in which no other is.
+    pub fn exclude_doubtful(&mut self, member: &M, reason: String) {
+        self.pending = Some(reason);
+        for group in &mut self.groups {
+            if group.current.len() > 1 {
+                group.current.remove(member);
+            }
         }
     }
 

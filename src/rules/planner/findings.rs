@@ -5,6 +5,7 @@ use chronik_core::{
     problem_code::Code,
     shared_state::{
         RepairCause, TIMEOUT_GRACE, millis,
+        server_start::CopyDoubt,
         verdict::{Finding, MemberState, MemberVerdict, NextStep, Verdict},
     },
     suggestion::Suggestion,
@@ -130,6 +131,7 @@ impl Findings<'_> {
         }
 
         // The data's placement, and the maintenance turns.
+        findings.extend(members.values().filter_map(|member| self.gap(member)));
         findings.extend(data.findings(tolerated_by_voters));
         findings.extend_from_slice(&self.of_turns);
 
@@ -225,6 +227,23 @@ impl Findings<'_> {
         Some(Finding::problem(
             &Code::HealthUnconfirmed,
             None,
+            message,
+            Some(fix),
+        ))
+    }
+
+    /// Names the data that the member's copy lacks for good.
+    fn gap(&self, member: &ClusterMemberEntry) -> Option<Finding> {
+        let Some(CopyDoubt::Gap(data)) = self.observer.copy_doubt(member) else {
+            return None;
+        };
+
+        let name = &member.name;
+        let message = format!("{name} lacks {data}, which would be lost if it took over");
+        let fix = "keep the other servers running, and see \"A copy with a gap\" in chronik.md";
+        Some(Finding::problem(
+            &Code::CopyIncomplete,
+            Some(name),
             message,
             Some(fix),
         ))

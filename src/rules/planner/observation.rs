@@ -12,6 +12,7 @@ use chronik_core::{
     node::{NodeId, Role},
     shared_state::{
         HostReport,
+        server_start::CopyDoubt,
         verdict::{MemberState, host_of},
     },
 };
@@ -362,11 +363,25 @@ impl<'a> Observer<'a> {
         placement.exclude_down_members(|id| members.get(id).is_some_and(|member| member.is_up()));
 
         for (id, member) in members {
-            if self.is_copy_unconfirmed(member) {
-                placement.pending = Some(format!("{} is making its first copy", member.name));
-                for group in &mut placement.groups {
-                    group.current.remove(id);
+            let name = &member.name;
+            match self.copy_doubt(member) {
+                Some(CopyDoubt::Uncompared) => {
+                    let reason = format!("the copy of {name} is not confirmed as whole yet");
+                    placement.exclude_doubtful(id, reason);
                 }
+                Some(CopyDoubt::Gap(_)) => {
+                    placement.exclude_doubtful(id, format!("the copy of {name} has a gap"));
+                }
+                Some(CopyDoubt::Incomparable(why)) => {
+                    placement = placement.with_unknown_version(format!(
+                        "the server of {name} is newer than this agent, and its copy cannot be \
+                         checked: {why}"
+                    ));
+                }
+                None => {}
+            }
+            if self.is_copy_unconfirmed(member) {
+                placement.exclude_doubtful(id, format!("{name} is making its first copy"));
             }
 
             // The placement already says what the local server holds.
@@ -390,6 +405,14 @@ impl<'a> Observer<'a> {
             }
         }
         placement
+    }
+
+    /// Returns why the copy of a running member is not known to be whole.
+    pub(super) fn copy_doubt(&self, member: &ClusterMemberEntry) -> Option<&CopyDoubt> {
+        if !member.is_up() {
+            return None;
+        }
+        self.host(member.node?)?.start.as_ref()?.copy_doubt.as_ref()
     }
 
     fn is_copy_unconfirmed(&self, member: &ClusterMemberEntry) -> bool {

@@ -25,6 +25,7 @@ pub(super) const ADD: &str = "/admin/add-node";
 pub(super) const REMOVE: &str = "/admin/remove-node";
 const VERSION: &str = "/health";
 const STATUS: &str = "/admin/status";
+const SUBJECTS: &str = "/subjects";
 const KEY_HEADER: &str = "x-api-key";
 
 /// Timeout for the list of partitions. Its cost grows with the square of their number.
@@ -142,6 +143,17 @@ impl AdminApi {
         let reply = self.client.send(VERSION, None, within).await?;
         let VersionReply { version } = self.parse(VERSION, &reply.body)?;
         Ok(version)
+    }
+
+    /// Returns whether the schema registry is in use, or `None` if the server does not answer. One that asks for a
+    /// password counts as in use.
+    pub(super) async fn has_schemas(&self) -> Option<bool> {
+        let reply = self.client.get_up_to(SUBJECTS, 16, PROBE_TIMEOUT).await;
+        match reply.map_err(|error| error.fault) {
+            Ok(body) => Some(body.trim_ascii() != b"[]"),
+            Err(Fault::Status(404)) => Some(false),
+            Err(fault) => fault.is_inconclusive().then_some(true),
+        }
     }
 
     /// Reads the leader and all partitions, and sorts those by topic and number for the binary search in `led_row`.

@@ -3,8 +3,13 @@
 use std::sync::Arc;
 
 use super::{
-    Chronik, admin_api::AdminApi, default_data_dir, merge_user_config,
-    replacement_settings::LEADER_REBALANCE, start_guard::ChronikStartGuard,
+    Chronik,
+    admin_api::AdminApi,
+    default_data_dir,
+    failover::{FAILOVER_SECONDS, FAILOVER_VARIABLE},
+    merge_user_config,
+    replacement_settings::LEADER_REBALANCE,
+    start_guard::ChronikStartGuard,
 };
 use crate::{
     client::url::Url,
@@ -60,6 +65,7 @@ const TEMPLATE: BuiltInTemplate = BuiltInTemplate {
         ),
         ("CHRONIK_ADMIN_API_KEY", "{{ api_key | default }}"),
         ("CHRONIK_CLUSTER_JOIN", CLUSTER_JOIN),
+        (FAILOVER_VARIABLE, FAILOVER_SECONDS),
         (
             LEADER_REBALANCE,
             "{{ 'false' if auto_replace is defined else '' }}",

@@ -4,7 +4,7 @@
 //! meanwhile, the partition can fail over to the new server, and the last complete copy is truncated to match. Without the
 //! new server there is no quorum, and so no failover. A marker file keeps the rule in force across a power cut.
 //!
-//! The watch begins with the second process; see `first_start`.
+//! The watch begins with the second process. The first only joins, also without that flag; see `first_start`.
 //!
 //! No API shows that a storage error has stopped a server's Raft. The measurement therefore ends with a pause of the new
 //! server, in which the other two must keep a leader by themselves.
@@ -12,41 +12,59 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs, io,
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::Command,
     time::{Duration, Instant},
 };
 
-use chronik_os::{atomic_file, clock::now};
+use chronik_os::{
+    atomic_file,
+    clock::{now, wall_time},
+};
 use futures_util::future::{BoxFuture, join_all};
 use tokio::{sync::watch, time::sleep};
 
 use super::{
     admin_api::{AdminApi, STATUS_TIMEOUT, Status, pause_after},
-    first_start::{FirstStart, RESTARTING},
+    failover::FAILOVER_TIME,
+    first_start::{FirstStart, RESTARTING, SNAPSHOT_EVERY},
 };
 use crate::capabilities::StartStep;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// A leader has measured a new follower, and stored the result, within 15 seconds. A failover takes 30.
+/// A leader has measured a new follower, and stored the result, within 15 seconds.
 const MEASUREMENT_TIME: Duration = Duration::from_secs(18);
 /// Twice the time within which a server without a quorum gives up its leader.
 pub(super) const PAUSE: Duration = Duration::from_secs(8);
-/// A third of Chronik's failover timeout, which leaves time to stop the server.
-const OUTAGE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A third of the failover time, which leaves time to stop the server.
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(FAILOVER_TIME.as_secs() / 3);
+const _: () = assert!(MEASUREMENT_TIME.as_secs() + PAUSE.as_secs() < FAILOVER_TIME.as_secs());
+/// The time within which `exec` starts the second process after the first.
+const RESTART_TIME: Duration = Duration::from_secs(3);
 
 /// The content of the marker once the server has the voter list.
 const JOINED: &str = "joined\n";
 /// The content once only the last pause remains.
-pub(super) const MEASURED: &str = "measured\n";
+const MEASURED: &str = "measured\n";
 pub(super) const PAUSING: &str =
     "the new server pauses for a few seconds, to check that the others have a quorum without it";
+
+/// How far a new server has come, according to its marker.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Stage {
+    /// It has no voter list. An earlier process may have ended before it joined, so data alone does not show one.
+    Joining,
+    /// Its first process has just ended. The others had a quorum without it before that, and the watch ends before a
+    /// failover, so it need not pause.
+    JustJoined,
+    Copying,
+    Measured,
+}
 
 /// Watches the other servers while the new one makes its first copy.
 pub(super) struct FirstCopy {
     pub(super) start: FirstStart,
-    /// True if the server has no data.
-    pub(super) is_empty: bool,
+    pub(super) stage: Stage,
     pub(super) peers: BTreeMap<u16, AdminApi>,
     pub(super) marker: PathBuf,
 }
@@ -76,15 +94,33 @@ pub(super) fn danger(id: u16) -> String {
     )
 }
 
+impl Stage {
+    /// Returns `None` if the server has data, and no `marker`.
+    pub(super) fn read(marker: &Path, is_empty: bool) -> Option<Self> {
+        if is_empty {
+            return Some(Self::Joining);
+        }
+
+        let written = fs::metadata(marker).ok()?.modified().ok();
+        let age = written.and_then(|at| wall_time().duration_since(at).ok());
+        Some(match fs::read_to_string(marker).as_deref() {
+            Ok(JOINED) if age.is_some_and(|age| age < RESTART_TIME) => Self::JustJoined,
+            Ok(JOINED) => Self::Copying,
+            Ok(MEASURED) => Self::Measured,
+            Ok(_) | Err(_) => Self::Joining,
+        })
+    }
+}
+
 impl StartStep for FirstCopy {
     fn configure(&self, command: &mut Command) {
-        if self.is_empty || !self.has_voter_list() {
-            self.start.configure(command);
+        if self.stage == Stage::Joining {
+            command.env(SNAPSHOT_EVERY, "1");
         }
     }
 
-    fn run(self: Box<Self>, _: &mut Vec<String>) -> io::Result<BoxFuture<'static, ()>> {
-        if !self.is_empty {
+    fn run(self: Box<Self>) -> io::Result<BoxFuture<'static, ()>> {
+        if self.stage != Stage::Joining {
             return Ok(Box::pin(self.watch()));
         }
 
@@ -97,13 +133,8 @@ impl StartStep for FirstCopy {
 }
 
 impl FirstCopy {
-    /// An earlier process may have ended before it joined, so data alone does not show that there is a list.
-    fn has_voter_list(&self) -> bool {
-        fs::read_to_string(&self.marker).is_ok_and(|text| text == JOINED)
-    }
-
     async fn watch(self) {
-        if !self.has_voter_list() {
+        if self.stage == Stage::Joining {
             self.start.await_join().await;
             self.finish_stage(JOINED, RESTARTING);
             return;
@@ -225,7 +256,7 @@ mod tests {
 
     const LEADER: u16 = 2;
     const OVERRATED_SECONDS: u64 = 15;
-    const FAILOVER_SECONDS: u64 = 30;
+    const FAILOVER_SECONDS: u64 = FAILOVER_TIME.as_secs();
     const END: u64 = 200;
 
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -7,19 +7,20 @@
 //! which replies to the address in there. Chronik takes one only every 10,000 entries, so the first process takes one
 //! after each. That would be too slow for a server in use.
 
-use std::{io, process::Command, time::Duration};
+use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use tokio::{
     sync::watch,
     time::{sleep, timeout},
 };
 
 use super::admin_api::AdminApi;
-use crate::{capabilities::StartStep, driver::PROBE_TIMEOUT};
+use crate::driver::PROBE_TIMEOUT;
 
-const SNAPSHOT_EVERY: &str = "CHRONIK_CATALOG_SNAPSHOT_EVERY";
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const SNAPSHOT_EVERY: &str = "CHRONIK_CATALOG_SNAPSHOT_EVERY";
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// The time in which the server writes what it has applied.
+const WRITE_TIME: Duration = Duration::from_secs(1);
 
 /// The time for the entries that follow the leader's snapshot. It ends long before a count or a failover.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -45,8 +46,7 @@ impl FirstStart {
             .await
             .ok();
 
-        // This gives the server time to write.
-        sleep(CHECK_INTERVAL).await;
+        sleep(WRITE_TIME).await;
     }
 
     pub(super) async fn has_joined(&self) -> bool {
@@ -54,26 +54,16 @@ impl FirstStart {
         health.is_ok_and(|view| view.voters.contains(&self.me))
     }
 
+    /// The address is stored between the node's removal and its addition, so the voters are checked after it.
     async fn await_own_address(&self) {
         loop {
             let status = self.local.status(REPLAY_TIMEOUT).await;
-            if status.is_ok_and(|status| status.address_of(self.me) == self.raft_addr.as_deref()) {
+            if status.is_ok_and(|status| status.address_of(self.me) == self.raft_addr.as_deref())
+                && self.has_joined().await
+            {
                 return;
             }
             sleep(CHECK_INTERVAL).await;
         }
-    }
-}
-
-impl StartStep for FirstStart {
-    fn configure(&self, command: &mut Command) {
-        command.env(SNAPSHOT_EVERY, "1");
-    }
-
-    fn run(self: Box<Self>, _: &mut Vec<String>) -> io::Result<BoxFuture<'static, ()>> {
-        Ok(Box::pin(async move {
-            self.await_join().await;
-            self.objection.send_replace(Some(RESTARTING.to_owned()));
-        }))
     }
 }

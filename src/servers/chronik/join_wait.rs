@@ -16,9 +16,9 @@ const REASSIGNMENT_DELAY: Duration = Duration::from_secs(35);
 /// A reassignment commits one partition at a time. It has ended once no partition has changed for this long. That also
 /// covers the five seconds after which a failover uses the in-sync replicas that a leader reports.
 const QUIET_TIME: Duration = Duration::from_secs(6);
-/// Four times Chronik's failover timeout. A partition that has not failed over by then, although all other servers
-/// run, has no in-sync replica left. The operator has accepted its loss with the change.
-const FAILOVER_TIMEOUT: Duration = Duration::from_secs(120);
+/// A partition that has not failed over after this many times the failover time, although all other servers run, has no
+/// in-sync replica left. The operator has accepted its loss with the change.
+const FAILOVER_ATTEMPTS: u32 = 4;
 
 /// The wait of a server that has just been added.
 #[derive(Debug, Clone)]
@@ -30,17 +30,19 @@ pub(super) struct JoinWait {
     changed_at: Instant,
     /// The time since which every other voter has been running.
     all_running_since: Option<Instant>,
+    failover_time: Duration,
     /// False if the change may have been automatic, so that nobody has accepted the loss of a partition.
     pub(super) may_give_up: bool,
 }
 
 impl JoinWait {
-    pub(super) fn new(now: Instant) -> Self {
+    pub(super) fn new(failover_time: Duration, now: Instant) -> Self {
         Self {
             began: now,
             replicas: BTreeMap::new(),
             changed_at: now,
             all_running_since: None,
+            failover_time,
             may_give_up: true,
         }
     }
@@ -74,7 +76,7 @@ impl JoinWait {
 
         let has_failover_timed_out = self
             .all_running_since
-            .is_some_and(|since| now >= since + FAILOVER_TIMEOUT);
+            .is_some_and(|since| now >= since + FAILOVER_ATTEMPTS * self.failover_time);
         // A partition that has still not failed over has no in-sync replica left, so waiting longer saves nothing.
         if has_failover_timed_out && self.may_give_up {
             return None;
@@ -137,9 +139,10 @@ mod tests {
     use chronik_os::clock::now;
 
     use super::*;
+    use crate::chronik::failover::FAILOVER_TIME;
 
     const ME: u16 = 3;
-    const FAILOVER_SECONDS: u64 = 30;
+    const FAILOVER_SECONDS: u64 = FAILOVER_TIME.as_secs();
 
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     enum Mutant {
@@ -166,11 +169,14 @@ mod tests {
         /// Returns true if the server starts, and never leads while it is running.
         fn is_lossless(&self, mutant: Mutant) -> bool {
             let start = now() + REASSIGNMENT_DELAY;
-            let mut wait = JoinWait::new(if mutant == Mutant::NoDelay {
-                start - REASSIGNMENT_DELAY
-            } else {
-                start
-            });
+            let mut wait = JoinWait::new(
+                FAILOVER_TIME,
+                if mutant == Mutant::NoDelay {
+                    start - REASSIGNMENT_DELAY
+                } else {
+                    start
+                },
+            );
             let mut leads_since = self.leads_at_first.then_some(0);
 
             for second in 0..400 {
@@ -242,7 +248,7 @@ mod tests {
     #[test]
     fn server_waits_until_its_predecessor_is_out_of_sync() {
         let start = now();
-        let mut wait = JoinWait::new(start);
+        let mut wait = JoinWait::new(FAILOVER_TIME, start);
 
         for (second, isr, starts) in [
             (40, vec![1, ME], false),
@@ -264,7 +270,7 @@ mod tests {
     #[test]
     fn automatic_replacement_never_gives_up_a_partition() {
         let start = now();
-        let mut wait = JoinWait::new(start);
+        let mut wait = JoinWait::new(FAILOVER_TIME, start);
         wait.may_give_up = false;
         let stranded = [Partition {
             leader: Some(ME),
@@ -273,7 +279,7 @@ mod tests {
         }];
 
         wait.obstacle(ME, &stranded, true, start);
-        let obstacle = wait.obstacle(ME, &stranded, true, start + 10 * FAILOVER_TIMEOUT);
+        let obstacle = wait.obstacle(ME, &stranded, true, start + 40 * FAILOVER_TIME);
 
         assert!(obstacle.unwrap().contains("does not fail over"));
     }
@@ -281,7 +287,7 @@ mod tests {
     #[test]
     fn repeated_takeover_restarts_the_wait() {
         let start = now();
-        let mut wait = JoinWait::new(start);
+        let mut wait = JoinWait::new(FAILOVER_TIME, start);
 
         for (second, replicas, starts) in [
             (0, vec![1, 2, ME], false),
@@ -306,9 +312,12 @@ mod tests {
     #[test]
     fn server_starts_at_once_without_topics_and_at_last_without_an_in_sync_replica() {
         let start = now();
-        assert_eq!(JoinWait::new(start).obstacle(ME, &[], true, start), None);
+        assert_eq!(
+            JoinWait::new(FAILOVER_TIME, start).obstacle(ME, &[], true, start),
+            None
+        );
 
-        let mut wait = JoinWait::new(start);
+        let mut wait = JoinWait::new(FAILOVER_TIME, start);
         let lost = [Partition {
             leader: Some(ME),
             replicas: vec![ME, 1],

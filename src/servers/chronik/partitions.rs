@@ -93,7 +93,7 @@ pub(super) fn is_indispensable(id: u16, partition: &Partition) -> bool {
 ///
 /// A partition has no in-sync replica if its leader is unassigned, is not a member, or is `Absent`: unreachable or
 /// stalled. They are unknown if the leader may be running but its list is missing or does not show it as the leader.
-fn in_sync_replicas(
+pub(super) fn in_sync_replicas(
     partition: &Partition,
     lists: &BTreeMap<u16, List>,
 ) -> Result<BTreeSet<u16>, String> {

@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    ffi::OsString,
+    ffi::{OsStr, OsString},
     fs,
     io::{self, Read as _},
     path::{Path, PathBuf},
@@ -10,26 +10,33 @@ use std::{
     time::{Duration, Instant},
 };
 
+use chronik_core::shared_state::server_start::CopyDoubt;
 use chronik_os::clock::now;
 use chronik_rules::launch::{
     Obstacle,
     ObstacleKind::{Delayed, Refused},
 };
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::{
+    FutureExt as _,
+    future::{BoxFuture, OptionFuture, join, join_all},
+};
 use tokio::sync::watch;
 
 use super::{
     admin_api::{AdminApi, Partition, STATUS_TIMEOUT, Status},
+    copy_check::CopyCheck,
     data_format::{self, Stored},
-    first_copy::{self, FirstCopy},
+    failover::{self, FAILOVER_TIME, FAILOVER_VARIABLE},
+    first_copy::{self, FirstCopy, Stage},
     first_start::FirstStart,
     join_wait::JoinWait,
     moved_server::{self, Outcome},
     replacement_settings,
+    server_watch::ServerWatch,
     versions::{ClusterRules, Version},
 };
 use crate::{
-    capabilities::{ServerStart, StartGuard, StartStep, StartVeto},
+    capabilities::{ServerFacts, ServerStart, StartGuard, StartStep, StartVeto},
     default_endpoints::chronik::RAFT,
     driver::PROBE_TIMEOUT,
     launch::{
@@ -55,6 +62,7 @@ pub(super) struct ChronikStartGuard {
     veto: watch::Sender<Option<(StartVeto, Instant)>>,
     /// Why the running server must stop.
     objection: watch::Sender<Option<String>>,
+    facts: watch::Sender<ServerFacts>,
 }
 
 /// Another voter's response.
@@ -84,28 +92,30 @@ impl ChronikStartGuard {
             join_wait: watch::Sender::default(),
             veto: watch::Sender::default(),
             objection: watch::Sender::default(),
+            facts: watch::Sender::default(),
         }
     }
 
     /// Decides whether the server may start, without using the cached veto.
     ///
-    /// Returns `Ok(None)` if it can start as it is, and otherwise a step that watches its first copy. An obstacle means
-    /// that its version does not fit the data or the other servers, or that it must wait. A joining server is one
+    /// Returns the step that watches it. An obstacle means that
+    /// its version does not fit the data or the other servers, or that it must wait. A joining server is one
     /// without data, in a cluster that it did not found.
     async fn check_now(
         &self,
         start: &ServerStart<'_>,
     ) -> Result<Option<Box<dyn StartStep>>, StartVeto> {
         let dir = data_dir(start.dir, start.outputs, start.set);
-        let installed = installed_version(start.command, start.env).await;
+        let launch = command_line(start.command, start.env);
+        let installed = installed_version(&launch).await;
         let stored = Stored::read(&dir, start.set).map_err(|why| Refused.because(why))?;
 
         let new_address = own_address(start).filter(|address| {
             stored != Stored::Nothing && moved_server::has_moved(start.outputs, address)
         });
+        let stage = Stage::read(&start.dir.join(FIRST_COPY_FILE), start.is_joining);
         // A server whose first copy is unconfirmed needs the lists to see whether the others have a leader.
-        let needs_lists =
-            start.is_joining || new_address.is_some() || start.dir.join(FIRST_COPY_FILE).exists();
+        let needs_lists = stage.is_some() || new_address.is_some();
         let others = self.other_voters(start);
         let peers = if start.is_first {
             Vec::new()
@@ -126,8 +136,28 @@ impl ChronikStartGuard {
         if let Some(address) = new_address {
             check_moved_server(start, address, &peers)?;
         }
-        self.await_failover(start, &peers)?;
-        Ok(self.guard_first_copy(start, &peers)?)
+        self.await_failover(start, &peers, failover_time(&launch))?;
+        let first_copy = match stage {
+            Some(stage) => Some(self.guard_first_copy(start, stage, &peers)?),
+            None => None,
+        };
+
+        self.facts.send_replace(ServerFacts {
+            is_joining: stage == Some(Stage::Joining),
+            copy_doubt: Some(CopyDoubt::Uncompared),
+            ..ServerFacts::default()
+        });
+        let copy = CopyCheck {
+            me: start.me,
+            local: self.api.clone(),
+            voters: start.voters.clone(),
+            dir,
+        };
+        let facts = self.facts.clone();
+        Ok(Some(Box::new(WatchedStart {
+            first_copy,
+            watch: ServerWatch { copy, facts },
+        })))
     }
 
     fn other_voters(&self, start: &ServerStart<'_>) -> BTreeMap<u16, Option<AdminApi>> {
@@ -137,28 +167,51 @@ impl ChronikStartGuard {
             .collect()
     }
 
-    /// Returns the step that watches a replacement's first copy, if `--auto-replace` applies and that copy is unconfirmed.
-    /// Such a server starts only beside both others.
+    /// Returns the step that takes a new server through its next `stage`. If `--auto-replace` applies, it starts only
+    /// beside both others.
     fn guard_first_copy(
         &self,
         start: &ServerStart<'_>,
+        stage: Stage,
         peers: &[Peer],
-    ) -> Result<Option<Box<dyn StartStep>>, Obstacle> {
+    ) -> Result<Box<dyn StartStep>, Obstacle> {
+        let is_guarded = start.has_auto_replace && peers.len() == 2;
+        if is_guarded {
+            self.await_survivors(start, stage, peers)?;
+        }
+
         let marker = start.dir.join(FIRST_COPY_FILE);
-        let is_unconfirmed = start.is_joining || marker.exists();
-        if !is_unconfirmed {
-            return Ok(None);
-        }
-
-        let is_enforced = start.has_auto_replace && peers.len() == 2;
-        if !is_enforced {
+        let is_done = match stage {
             // In a cluster of two, the restart would suspend the quorum.
-            if start.is_joining && peers.len() >= 2 {
-                return Ok(Some(Box::new(self.first_start(start))));
-            }
-            return Ok(Some(Box::new(RemoveMarker(marker))));
+            Stage::Joining => peers.len() < 2,
+            Stage::JustJoined | Stage::Copying => !is_guarded,
+            Stage::Measured => true,
+        };
+        if is_done {
+            return Ok(Box::new(RemoveMarker(marker)));
         }
 
+        let others = self.other_voters(start).into_iter();
+        Ok(Box::new(FirstCopy {
+            start: FirstStart {
+                me: start.me,
+                raft_addr: own_address(start).map(str::to_owned),
+                local: self.api.clone(),
+                objection: self.objection.clone(),
+            },
+            stage,
+            peers: others.filter_map(|(id, api)| Some((id, api?))).collect(),
+            marker,
+        }))
+    }
+
+    /// Holds a new server back until both others have a leader without it.
+    fn await_survivors(
+        &self,
+        start: &ServerStart<'_>,
+        stage: Stage,
+        peers: &[Peer],
+    ) -> Result<(), Obstacle> {
         // A lone survivor has no leader either, so an absent server is named first.
         let absent = peers
             .iter()
@@ -170,36 +223,21 @@ impl ChronikStartGuard {
             return Err(Delayed.because(first_copy::danger(peer.id)));
         }
 
-        if !start.is_joining {
-            if now() < self.created + first_copy::PAUSE {
-                return Err(Delayed.because(first_copy::PAUSING));
-            }
-            if fs::read_to_string(&marker).is_ok_and(|text| text == first_copy::MEASURED) {
-                return Ok(Some(Box::new(RemoveMarker(marker))));
-            }
+        let has_run = !start.is_joining && stage != Stage::JustJoined;
+        if has_run && now() < self.created + first_copy::PAUSE {
+            return Err(Delayed.because(first_copy::PAUSING));
         }
-
-        let others = self.other_voters(start).into_iter();
-        Ok(Some(Box::new(FirstCopy {
-            start: self.first_start(start),
-            is_empty: start.is_joining,
-            peers: others.filter_map(|(id, api)| Some((id, api?))).collect(),
-            marker,
-        })))
-    }
-
-    fn first_start(&self, start: &ServerStart<'_>) -> FirstStart {
-        FirstStart {
-            me: start.me,
-            raft_addr: own_address(start).map(str::to_owned),
-            local: self.api.clone(),
-            objection: self.objection.clone(),
-        }
+        Ok(())
     }
 
     /// Holds back an empty server that could become the leader of a partition, whose followers would then truncate
     /// their logs. A server that is not joining, or has no peers, is never held back.
-    fn await_failover(&self, start: &ServerStart<'_>, peers: &[Peer]) -> Result<(), Obstacle> {
+    fn await_failover(
+        &self,
+        start: &ServerStart<'_>,
+        peers: &[Peer],
+        failover_time: Duration,
+    ) -> Result<(), Obstacle> {
         if !start.is_joining || peers.is_empty() {
             return Ok(());
         }
@@ -212,7 +250,7 @@ impl ChronikStartGuard {
 
         // The wait is taken out of its cell, updated, and put back.
         let previous_wait = self.join_wait.send_replace(None);
-        let mut wait = previous_wait.unwrap_or_else(|| JoinWait::new(now()));
+        let mut wait = previous_wait.unwrap_or_else(|| JoinWait::new(failover_time, now()));
         wait.may_give_up = !start.has_auto_replace;
         let reason = match lists_with_leader.values().next() {
             Some(status) => {
@@ -280,8 +318,37 @@ impl StartGuard for ChronikStartGuard {
         })
     }
 
+    fn facts(&self) -> ServerFacts {
+        self.facts.borrow().clone()
+    }
+
+    /// After SIGTERM, Chronik deletes its log while it still serves and copies, which loses acknowledged messages. A
+    /// container's client cannot pass SIGKILL on, so its server would keep running.
+    fn is_stopped_by_kill(&self, command: &[OsString]) -> bool {
+        !command_line(command, &[]).is_in_container()
+    }
+
     fn has_replacement_settings(&self, command: &Command, outputs: &[PathBuf]) -> bool {
         replacement_settings::are_set(command, outputs)
+    }
+}
+
+/// Runs the watch beside the server, and any stage of its first copy.
+struct WatchedStart {
+    first_copy: Option<Box<dyn StartStep>>,
+    watch: ServerWatch,
+}
+
+impl StartStep for WatchedStart {
+    fn configure(&self, command: &mut Command) {
+        if let Some(step) = &self.first_copy {
+            step.configure(command);
+        }
+    }
+
+    fn run(self: Box<Self>) -> io::Result<BoxFuture<'static, ()>> {
+        let first_copy = OptionFuture::from(self.first_copy.map(StartStep::run).transpose()?);
+        Ok(Box::pin(join(first_copy, self.watch.run()).map(drop)))
     }
 }
 
@@ -289,7 +356,7 @@ impl StartGuard for ChronikStartGuard {
 struct RemoveMarker(PathBuf);
 
 impl StartStep for RemoveMarker {
-    fn run(self: Box<Self>, _: &mut Vec<String>) -> io::Result<BoxFuture<'static, ()>> {
+    fn run(self: Box<Self>) -> io::Result<BoxFuture<'static, ()>> {
         fs::remove_file(&self.0).ok();
         Ok(Box::pin(std::future::ready(())))
     }
@@ -446,11 +513,8 @@ fn data_dir(attested: &Path, outputs: &[PathBuf], set: &[(String, String)]) -> P
     given.or(configured).unwrap_or_else(|| attested.to_owned())
 }
 
-/// Runs `chronik-server --version`. Returns `None` if a container or a script hides the program, or if it fails or
-/// prints no version.
-///
-/// `given` holds the variables from `--env`.
-async fn installed_version(command: &[OsString], given: &[(String, String)]) -> Option<Version> {
+/// Returns the server's command with its environment. `given` holds the variables from `--env`.
+fn command_line(command: &[OsString], given: &[(String, String)]) -> ServerCommandLine {
     let mut launch = ServerCommandLine {
         argv: command.to_vec(),
         env: std::env::vars_os().collect(),
@@ -467,7 +531,19 @@ async fn installed_version(command: &[OsString], given: &[(String, String)]) -> 
             launch.env.insert(name.into(), value.into());
         }
     }
+    launch
+}
 
+/// Returns the failover time that the other servers are assumed to have: the user's, if that is longer than the default.
+fn failover_time(launch: &ServerCommandLine) -> Duration {
+    let value = launch.env.get(OsStr::new(FAILOVER_VARIABLE));
+    let chosen = value.and_then(|value| failover::parse(value));
+    chosen.unwrap_or_default().max(FAILOVER_TIME)
+}
+
+/// Runs `chronik-server --version`. Returns `None` if a container or a script hides the program, or if it fails or
+/// prints no version.
+async fn installed_version(launch: &ServerCommandLine) -> Option<Version> {
     if launch.is_in_container() {
         return None;
     }
@@ -480,7 +556,7 @@ async fn installed_version(command: &[OsString], given: &[(String, String)]) -> 
     let mut command = tokio::process::Command::new(program);
     command
         .arg("--version")
-        .envs(launch.env)
+        .envs(&launch.env)
         .env_remove("NOTIFY_SOCKET");
     let output = subprocess::run(command, &[], VERSION_TIMEOUT, MAX_TEXT_BYTES)
         .await

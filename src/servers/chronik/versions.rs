@@ -24,6 +24,8 @@ const TRUE_IN_SYNC_REPLICAS: Version = Version(2, 16, 8);
 const SAFE_ADDITION: Version = Version(2, 20, 5);
 /// The first version whose archive no earlier one can read.
 pub(super) const NEW_ARCHIVE: Version = Version(2, 21, 0);
+/// The first version that takes Kafka's request to reassign partitions.
+const REASSIGNMENT: Version = Version(2, 23, 7);
 /// The newest version whose source has been read, and that the tests have run.
 pub(super) const NEWEST_TESTED: Version = Version(2, 23, 11);
 
@@ -46,6 +48,7 @@ const LOSSES: [(Version, &str); 3] = [
 pub(super) struct ClusterRules {
     /// False if only a partition's leader is known to have its messages.
     pub(super) counts_followers: bool,
+    pub(super) can_reassign: bool,
     /// Why the members must not be changed, if so.
     pub(super) refusal: Option<String>,
     /// Describes how the oldest version loses messages, if it is known to.
@@ -135,6 +138,7 @@ impl ClusterRules {
 
         Self {
             counts_followers: oldest >= TRUE_IN_SYNC_REPLICAS,
+            can_reassign: oldest >= REASSIGNMENT,
             refusal: (oldest < SAFE_ADDITION).then(|| {
                 format!("Chronik {oldest} cannot add a server safely before {SAFE_ADDITION}")
             }),

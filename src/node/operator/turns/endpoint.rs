@@ -347,9 +347,14 @@ fn describe(handle: &Handle, server: Server, own: &HostTurn, state: turn::State)
     };
 
     let running = handle.operator.turns.server.borrow();
+    let launch = if server.has_driver {
+        running.stoppable_launch(now())
+    } else {
+        running.launch(now())
+    };
     TurnStatus {
         state,
-        launch: running.launch(now()).map(|launch| launch.id),
+        launch: launch.map(|launch| launch.id),
         owner: own.ask().map(|ask| ask.owner.clone()),
         reason,
         holder: ledger.turn.as_ref().map(|turn| turn.name.clone()),

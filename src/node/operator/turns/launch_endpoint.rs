@@ -1,7 +1,10 @@
 //! Handles `PUT /v1/server/launch`, where `exec` reports how it has started the server, and receives restart requests.
 
 use axum::{body::Body, extract::State, http::HeaderMap, response::Response};
-use chronik_core::turn::{self, Until};
+use chronik_core::{
+    shared_state::server_start::CopyDoubt,
+    turn::{self, Until},
+};
 use chronik_os::clock::now;
 use chronik_rules::status::Code;
 
@@ -27,13 +30,15 @@ const BODY_HINT: &str = r#"send {"id":1,"peers":{"1":"10.0.0.1:5001"}}"#;
 const MAX_PEERS: usize = 32;
 /// A DNS name and a port.
 const MAX_ADDRESS_BYTES: usize = 260;
+/// A topic's name, or a server's error, in a sentence.
+const MAX_DOUBT_BYTES: usize = 512;
 
 pub(crate) async fn put(
     State(api): State<Api>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
-    let report: LaunchReport = read_json(&headers, body, BODY_HINT).await?;
+    let mut report: LaunchReport = read_json(&headers, body, BODY_HINT).await?;
     let count = report.peers.len();
     let longest = report.peers.values().map(String::len).max().unwrap_or(0);
     if count > MAX_PEERS || longest > MAX_ADDRESS_BYTES {
@@ -43,20 +48,25 @@ pub(crate) async fn put(
         )));
     }
 
+    if let Some(CopyDoubt::Gap(text) | CopyDoubt::Incomparable(text)) = &mut report.copy_doubt {
+        text.truncate(text.floor_char_boundary(MAX_DOUBT_BYTES));
+    }
+
     let launch = report.id;
     let has_new_command = report.has_new_command;
     let server = &api.handle.operator.turns.server;
     server.send_modify(|server| server.handle_report(report, now()));
     release_outdated_turn(&api, launch);
 
+    let is_maintenance = api.handle.operator.turns.window().until(now()).is_some();
     let mut restart_for = if api.shared.driver.is_some() {
         pursue_turn(
             &api,
             RestartOwner::AutoReplace.name(launch),
-            automatic_restart(&api),
+            automatic_restart(&api, is_maintenance),
         )
     } else {
-        let is_due = has_new_command && api.handle.operator.turns.window().until(now()).is_none();
+        let is_due = has_new_command && !is_maintenance;
         pursue_turn(
             &api,
             RestartOwner::NewCommand.name(launch),
@@ -67,6 +77,9 @@ pub(crate) async fn put(
     let command = RestartOwner::Command.name(launch);
     if turn.is_granted(&command) {
         restart_for = pursue_turn(&api, command, Some("`maintenance restart`".to_owned()));
+    }
+    if server.borrow().restarts_for_hang(is_maintenance, now()) {
+        restart_for = Some("a hang".to_owned());
     }
     Ok(ok_response(json(&LaunchInstruction { restart_for })))
 }
@@ -97,11 +110,10 @@ fn release_outdated_turn(api: &Api, launch: u32) {
 }
 
 /// Returns the purpose for which `--auto-replace` restarts the server, while the planner finds that due.
-fn automatic_restart(api: &Api) -> Option<String> {
+fn automatic_restart(api: &Api, is_maintenance: bool) -> Option<String> {
     endpoint::finding(&api.handle, &Code::RestartDue)?;
 
     let turns = &api.handle.operator.turns;
-    let is_maintenance = turns.window().until(now()).is_some();
     turns
         .server
         .borrow()

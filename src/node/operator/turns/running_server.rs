@@ -29,8 +29,6 @@ pub(super) struct RunningServer {
     poll: ServerPoll,
     /// The first poll that this process of the server has answered as a member.
     up_since: Option<Instant>,
-    /// True from an empty start until the server has run for [`SETTLE_TIME`], even if it restarts in between.
-    is_joining: bool,
 }
 
 /// What a successful poll shows, with the agent's setting at that time.
@@ -48,12 +46,14 @@ pub(super) struct ServerPoll {
 enum Hold {
     #[error("it does not apply to every server's version")]
     Version,
-    #[error("the server does not run under a current `exec`")]
+    #[error("the server does not run directly under a current `exec`")]
     Unsupervised,
     #[error("maintenance mode is on")]
     Maintenance,
     #[error("a partition with fewer than three replicas would take no writes meanwhile")]
     FewReplicas,
+    #[error("that would empty its schema registry")]
+    Schemas,
     #[error("the last restart did not correct the address")]
     AlreadyTried,
 }
@@ -63,7 +63,6 @@ impl RunningServer {
         let last_id = self.launch.as_ref().map(|(_, last)| last.id);
         if last_id != Some(report.id) {
             self.up_since = None;
-            self.is_joining |= report.is_joining;
         }
 
         self.peers.clone_from(&report.peers);
@@ -73,9 +72,6 @@ impl RunningServer {
 
     pub(super) fn handle_poll(&mut self, poll: ServerPoll, now: Instant) {
         self.up_since.get_or_insert(now);
-        if self.has_run_for(SETTLE_TIME, now) {
-            self.is_joining = false;
-        }
 
         if !self.are_peers_reported {
             for (number, address) in &poll.peers {
@@ -97,6 +93,17 @@ impl RunningServer {
     pub(super) fn launch(&self, now: Instant) -> Option<&LaunchReport> {
         let (at, report) = self.launch.as_ref()?;
         (now < *at + REPORT_LIFETIME).then_some(report)
+    }
+
+    /// Like [`Self::launch`], if that `exec` can stop the server without a loss of data.
+    pub(super) fn stoppable_launch(&self, now: Instant) -> Option<&LaunchReport> {
+        self.launch(now).filter(|launch| launch.stops_safely)
+    }
+
+    /// Returns true if the server hangs, and is restarted for that. It needs no turn, because it is down already.
+    pub(super) fn restarts_for_hang(&self, is_maintenance: bool, now: Instant) -> bool {
+        let launch = self.stoppable_launch(now);
+        !is_maintenance && launch.is_some_and(|launch| launch.is_hung && !launch.has_schemas)
     }
 
     /// Returns the present address of each member for which the server has another.
@@ -121,19 +128,22 @@ impl RunningServer {
         }
 
         let are_peers_known = self.are_peers_reported || self.has_run_for(FIRST_REPORT_TIME, now);
-        let may_be_joining = self.is_joining || !self.are_peers_reported;
+        // The last report counts however old it is, because `exec` may only be late.
+        let report = self.launch.as_ref().map(|(_, report)| report);
+        let may_be_joining = !self.are_peers_reported || report.is_some_and(|it| it.is_joining);
         Some(ServerStart {
             peers: are_peers_known.then(|| self.peers.clone()),
             is_settling: may_be_joining && !self.has_run_for(SETTLE_TIME, now),
-            is_supervised: self.launch(now).is_some(),
+            is_supervised: self.stoppable_launch(now).is_some(),
             needs_consent: self.poll.needs_consent,
             is_automatic: self.poll.has_auto_replace,
             hold: self.hold(is_maintenance, now).map(|hold| hold.to_string()),
+            copy_doubt: report.and_then(|report| report.copy_doubt.clone()),
         })
     }
 
     fn hold(&self, is_maintenance: bool, now: Instant) -> Option<Hold> {
-        let Some(launch) = self.launch(now) else {
+        let Some(launch) = self.stoppable_launch(now) else {
             return Some(Hold::Unsupervised);
         };
 
@@ -143,6 +153,8 @@ impl RunningServer {
             Some(Hold::Maintenance)
         } else if self.poll.needs_consent {
             Some(Hold::FewReplicas)
+        } else if launch.has_schemas {
+            Some(Hold::Schemas)
         } else if launch.restarted_for.is_some() && launch.restarted_for == self.purpose() {
             Some(Hold::AlreadyTried)
         } else {
@@ -252,31 +264,57 @@ mod tests {
     }
 
     #[test]
-    fn joining_server_that_crashes_settles_afresh() {
-        let start = now();
-        let restart = start + SETTLE_TIME / 2;
-        let mut server = RunningServer::default();
-        server.handle_report(
-            LaunchReport {
-                is_joining: true,
+    fn no_unattended_restart_loses_schemas_or_messages() {
+        let now = now();
+        for (has_schemas, stops_safely, is_maintenance, restarts) in [
+            (false, true, false, true),
+            (true, true, false, false),
+            (false, false, false, false),
+            (false, true, true, false),
+        ] {
+            let mut server = RunningServer::default();
+            let report = LaunchReport {
+                has_schemas,
+                stops_safely,
+                is_hung: true,
                 ..launch(1)
-            },
-            start,
-        );
-        server.handle_poll(poll("a:1"), start);
+            };
 
-        server.handle_report(launch(2), restart);
-        server.handle_poll(poll("a:1"), restart);
+            server.handle_report(report, now);
+            server.handle_poll(poll("b:1"), now);
 
-        let is_settling = |at| server.describe(false, at).unwrap().is_settling;
-        assert!(is_settling(start + SETTLE_TIME));
-        assert!(!is_settling(restart + SETTLE_TIME));
+            let for_address = server.automatic_restart(is_maintenance, now).is_some();
+            let for_hang = server.restarts_for_hang(is_maintenance, now);
+            assert_eq!([for_address, for_hang], [restarts; 2], "{server:?}");
+        }
+    }
+
+    #[test]
+    fn only_a_process_that_started_without_the_voters_must_settle() {
+        let start = now();
+        let mut server = RunningServer::default();
+        let mut is_settling_after = |id, is_joining, time| {
+            let report = LaunchReport {
+                is_joining,
+                ..launch(id)
+            };
+            server.handle_report(report, start + time);
+            server.handle_poll(poll("a:1"), start + time);
+            server.describe(false, start + time).unwrap().is_settling
+        };
+
+        assert!(is_settling_after(1, true, Duration::ZERO));
+        assert!(is_settling_after(2, true, SETTLE_TIME / 2));
+        assert!(is_settling_after(2, true, SETTLE_TIME));
+        assert!(!is_settling_after(2, true, 2 * SETTLE_TIME));
+        assert!(!is_settling_after(3, false, 2 * SETTLE_TIME));
     }
 
     fn launch(id: u32) -> LaunchReport {
         LaunchReport {
             id,
             peers: [(3, "a:1".to_owned())].into(),
+            stops_safely: true,
             ..LaunchReport::default()
         }
     }

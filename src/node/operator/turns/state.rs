@@ -63,7 +63,8 @@ impl Turns {
         let server = self.server.borrow();
         let launch = server.launch(now);
         AutoReplaceReport {
-            has_safe_settings: launch.is_some_and(|launch| launch.has_replacement_settings),
+            has_safe_settings: launch
+                .is_some_and(|launch| launch.has_replacement_settings && launch.stops_safely),
             is_copy_unconfirmed: launch.is_some_and(|launch| launch.is_copy_unconfirmed),
         }
     }
@@ -155,6 +156,7 @@ mod tests {
         let report = LaunchReport {
             counter: Some(7),
             has_replacement_settings: true,
+            stops_safely: true,
             is_copy_unconfirmed: true,
             ..LaunchReport::default()
         };

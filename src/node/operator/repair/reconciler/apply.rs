@@ -215,6 +215,14 @@ impl ChangeApplier {
                         .await?;
                     return Ok(status);
                 }
+                Err(ServerRequestError {
+                    fault: Fault::NotReady(why),
+                    ..
+                }) => {
+                    status.response = Some(ChangeResult::of(ChangeResultKind::Waits)(format!(
+                        "{change}: {why}"
+                    )));
+                }
                 Err(error) => {
                     let why = format!("{change}: {error}; retry in a moment");
                     status.response = Some(ChangeResult::of(ChangeResultKind::Refused)(why));

@@ -31,8 +31,8 @@ use crate::cli::{
 };
 
 const PATH: &str = "/v1/maintenance/turn";
-const NOT_SUPERVISED: &str = "no Chronik runs under a current `exec` on this host: pass the command that restarts \
-                              the server to `maintenance run` instead";
+const NOT_SUPERVISED: &str = "no server runs directly under a current `exec` on this host: pass the command that \
+                              restarts it to `maintenance run` instead, and stop Chronik only with SIGKILL";
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Time for which an agent that does not respond counts as restarting.
 const RESTART_TIME: Duration = Duration::from_secs(60);
