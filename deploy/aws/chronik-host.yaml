@@ -35,7 +35,6 @@ services:
       CHRONIK_AGENT_SERVER_SECRET_FILE: env:CHRONIK_ADMIN_API_KEY
       CHRONIK_AGENT_METRICS: 0.0.0.0:7948
       # No server is replaced without a command, unless .env sets the first of these to true.
-      # The restarts after such a replacement empty Chronik's schema registry.
       CHRONIK_AGENT_AUTO_REPLACE: ${CHRONIK_AGENT_AUTO_REPLACE:-}
       CHRONIK_AGENT_REPLACE_FAILED: ${CHRONIK_AGENT_REPLACE_FAILED:-}
       GOSSIP_KEY: ${GOSSIP_KEY:?put the output of chronik-agent keygen into .env}
@@ -49,7 +48,7 @@ services:
   chronik:
     <<: *container
     # There is no default, because a cluster must keep the version of its data.
-    image: ghcr.io/lspecian/chronik-stream:${CHRONIK_VERSION:?put it into .env, as 2.20.7 for a new cluster, or 2.10.4 for one that has run without it}
+    image: ghcr.io/lspecian/chronik-stream:${CHRONIK_VERSION:?put it into .env, as 2.23.11 for a new cluster; one that has run without it needs chronik-agent 0.10.0}
     # The image's own user, with the group that may use the agent's socket.
     user: "1001:65532"
     entrypoint: [/run/chronik-agent/chronik-agent, exec, --attest, /data, --]
@@ -60,7 +59,7 @@ services:
     depends_on:
       copy-agent: {condition: service_completed_successfully}
       agent: {condition: service_started}
-    # Replaces the image's check, which tests only the Kafka port, and always fails before 2.20.5.
+    # Replaces the image's check, which tests only the Kafka port.
     healthcheck:
       test: [CMD, /run/chronik-agent/chronik-agent, health, --for, vote]
       interval: 10s

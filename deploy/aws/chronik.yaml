@@ -27,7 +27,7 @@ Parameters:
     AllowedPattern: ^[0-9a-f]{64}$
   ChronikUrl:
     Type: String
-    Description: s3:// or permanent https:// URL of chronik-server-linux-ARCH.tar.gz, version 2.20.5 or a later 2.20
+    Description: s3:// or permanent https:// URL of chronik-server-linux-ARCH.tar.gz, version 2.23.11 for a new cluster
     AllowedPattern: ^(https|s3)://[^\s']+$
   ChronikSha256:
     Type: String

@@ -33,7 +33,7 @@ x-agent: &agent
 x-chronik: &chronik
   <<: *container
   # There is no default, because a cluster must keep the version of its data.
-  image: ghcr.io/lspecian/chronik-stream:${CHRONIK_VERSION:?put it into .env, as 2.20.7 for a new cluster, or 2.10.4 for one that has run without it}
+  image: ghcr.io/lspecian/chronik-stream:${CHRONIK_VERSION:?put it into .env, as 2.23.11 for a new cluster; one that has run without it needs chronik-agent 0.10.0}
   # The image's own user, with the group that may use the agent's socket.
   user: "1001:65532"
   entrypoint: [/opt/chronik-agent/chronik-agent, exec, --attest, /data, --]
@@ -41,7 +41,7 @@ x-chronik: &chronik
   environment:
     CHRONIK_AGENT_HTTP: unix:/run/chronik-agent/agent.sock
     CHRONIK_ADMIN_API_KEY: *api-key
-  # Replaces the image's check, which tests only the Kafka port, and always fails before 2.20.5.
+  # Replaces the image's check, which tests only the Kafka port.
   healthcheck:
     test: [CMD, /opt/chronik-agent/chronik-agent, health, --for, vote]
     interval: 10s
