@@ -5,6 +5,7 @@
 //! the actions. All of its items are internal to `chronik-agent`, and may change in any release.
 
 pub mod admission;
+pub mod catch_up;
 #[expect(missing_docs, reason = "internal; some names need no comment")]
 pub mod certificate;
 #[expect(missing_docs, reason = "internal; some names need no comment")]

@@ -19,17 +19,25 @@ const UNCHECKED_COPIES: &str = "nothing shows that every server has caught up: g
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HealthCheck {
     Vote,
+    Ready,
     Replicated,
     CaughtUp,
     Leader,
 }
 
 impl StringEnum for HealthCheck {
-    const ALL: &'static [Self] = &[Self::Vote, Self::Replicated, Self::CaughtUp, Self::Leader];
+    const ALL: &'static [Self] = &[
+        Self::Vote,
+        Self::Ready,
+        Self::Replicated,
+        Self::CaughtUp,
+        Self::Leader,
+    ];
 
     fn word(self) -> &'static str {
         match self {
             Self::Vote => "vote",
+            Self::Ready => "ready",
             Self::Replicated => "replicated",
             Self::CaughtUp => "caught-up",
             Self::Leader => "leader",
@@ -42,8 +50,12 @@ impl StringEnum for HealthCheck {
                 "The local server is a voter in the expected cluster, \
                  has a leader and has not stalled"
             }
+            Self::Ready => {
+                "Like `vote`, once the local server has caught up after its start. \
+                 It also passes during an election, so it suits a pod's readiness"
+            }
             Self::Replicated => {
-                "In addition, all replicas have caught up and writes commit, \
+                "The local server passes `vote`, all replicas have caught up and writes commit, \
                  so the next host may be stopped"
             }
             Self::CaughtUp => {
@@ -59,7 +71,12 @@ impl StringEnum for HealthCheck {
 impl HealthCheck {
     /// Returns true if the check concerns the local server alone. The others say whether the next host may go.
     pub fn is_readiness(self) -> bool {
-        matches!(self, Self::Vote | Self::Leader)
+        matches!(self, Self::Vote | Self::Ready | Self::Leader)
+    }
+
+    /// Returns true if the check says whether clients may use the local server, whichever voter it is.
+    pub(crate) fn is_for_any_voter(self) -> bool {
+        matches!(self, Self::Vote | Self::Ready)
     }
 }
 
@@ -118,7 +135,9 @@ impl HealthEvidence {
             return Ok("this host is a voter");
         }
         match what {
-            HealthCheck::Vote | HealthCheck::Replicated => Ok("the local server is a voter"),
+            HealthCheck::Vote | HealthCheck::Ready | HealthCheck::Replicated => {
+                Ok("the local server is a voter")
+            }
             HealthCheck::CaughtUp => Ok("the local server has caught up, and all voters are up"),
             HealthCheck::Leader => Ok("the local server is the leader"),
         }
@@ -137,13 +156,13 @@ impl HealthEvidence {
             problems.push(problem.to_owned());
         }
 
-        // In a pod, `vote` skips the server's own check while a server refuses the agent's login. Otherwise every pod
-        // would become unready at once, and cut off the clients that can log in.
+        // In a pod, `vote` and `ready` skip the server's own check while a server refuses the agent's login. Otherwise
+        // every pod would become unready at once, and cut off the clients that can log in.
         let is_excused =
-            what == HealthCheck::Vote && kubernetes::is_in_pod() && self.is_login_refused();
+            what.is_for_any_voter() && kubernetes::is_in_pod() && self.is_login_refused();
         if !is_excused
             && let Some(response) = &self.voters
-            && let Some(problem) = server_problem(response, what, is_learner)
+            && let Some(problem) = server_problem(response, &self.status, what, is_learner)
         {
             problems.push(problem);
         }
@@ -341,7 +360,12 @@ fn down_voter_problems(status: &ClusterStatus) -> Vec<String> {
 }
 
 /// Returns the reason why the local server is not a healthy member, if there is one.
-fn server_problem(response: &Voters, what: HealthCheck, is_learner: bool) -> Option<String> {
+fn server_problem(
+    response: &Voters,
+    status: &ClusterStatus,
+    what: HealthCheck,
+    is_learner: bool,
+) -> Option<String> {
     // The server does not answer the agent, or runs in another cluster. `troubles` has the agent's explanations.
     if !response.answers || response.state == Some(LocalServerState::WrongCluster) {
         let cause = response.troubles.join("; ");
@@ -355,18 +379,35 @@ fn server_problem(response: &Voters, what: HealthCheck, is_learner: bool) -> Opt
     let is_healthy_learner = is_learner && response.troubles.is_empty();
     let has_leader = response.leader.is_some() || is_healthy_learner;
     // A kind of server that need not report a status may name no leader although it has one.
-    if !has_leader && !is_leader_optional(&response.server) {
+    let needs_leader = !is_leader_optional(&response.server);
+    // The loss of the leader is another pod's fault, which must not make this one unready.
+    let is_excused = what == HealthCheck::Ready && awaits_election(response, status);
+    if !has_leader && needs_leader && !is_excused {
         return Some(
             "the server has no leader: check that it can reach a majority of the voters".to_owned(),
         );
     }
 
-    // `vote` and `leader` are readiness probes, which a missing or lagging replica does not fail.
+    if what == HealthCheck::Ready && response.catching_up {
+        return Some(
+            "the local server has not caught up since its start: see `chronik-agent status`"
+                .to_owned(),
+        );
+    }
+
+    // Otherwise, a missing or lagging replica does not fail a readiness probe.
     if what.is_readiness() {
         return None;
     }
     let detail = response.replication_pending.as_ref()?;
     Some(format!("replication is not complete: {detail}"))
+}
+
+/// Returns true if most voters are up, and no leader has found the local server cut off from them.
+fn awaits_election(response: &Voters, status: &ClusterStatus) -> bool {
+    let voters = Vec::from_iter(response.members.iter().filter(|member| member.votes));
+    let up = voters.iter().filter(|voter| voter.up).count();
+    up > voters.len() / 2 && status.local_progress != Some(Progress::Down)
 }
 
 /// Returns true if the server with this `--server` value need not report a status, and so may name no leader.

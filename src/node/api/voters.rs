@@ -37,6 +37,9 @@ pub struct Voters {
     /// A description of a replica that is missing or behind; null if replication is complete.
     #[serde(default)]
     pub replication_pending: Option<String>,
+    /// True until the local server's own log and replicas have caught up after its start.
+    #[serde(default)]
+    pub catching_up: bool,
     /// The voters whose servers have lost their data, keyed by name, each with the fix.
     #[serde(default)]
     pub data_lost: BTreeMap<String, String>,

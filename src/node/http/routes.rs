@@ -327,7 +327,7 @@ fn client_routes() -> Vec<Route> {
         )
         .parameter::<String>(
             "for",
-            "Required: `vote`, `replicated`, `caught-up` or `leader`.",
+            "Required: `vote`, `ready`, `replicated`, `caught-up` or `leader`.",
         ),
     ]
 }

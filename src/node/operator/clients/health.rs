@@ -24,8 +24,8 @@ use crate::{
     snapshot::Snapshot,
 };
 
-/// Responds with HTTP 200 if the condition in `for` holds, and otherwise with 503 and the reasons. `for=vote` also
-/// fails while the server is being drained for its maintenance turn.
+/// Responds with HTTP 200 if the condition in `for` holds, and otherwise with 503 and the reasons. `for=vote` and
+/// `for=ready` also fail while the server is being drained for its maintenance turn.
 pub(crate) async fn get(State(api): State<Api>, uri: Uri) -> Result<Response, Problem> {
     let query = Query::parse(&uri, &["for"])?;
     let checks = query.choices::<HealthCheck>("for")?;
@@ -80,7 +80,7 @@ fn evaluate(
     if evidence.voters.is_none() && api.shared.driver.is_some() {
         return Err(failed("the local server has not been polled yet"));
     }
-    if check == HealthCheck::Vote && is_draining {
+    if check.is_for_any_voter() && is_draining {
         return Err(failed(
             "the local server is about to go out of service for its maintenance turn",
         ));

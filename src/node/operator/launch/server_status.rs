@@ -62,6 +62,12 @@ pub(crate) async fn put_server(
     body: Body,
 ) -> Result<Response, Problem> {
     let (mut response, server_id) = local_server::handle_report(&api, uri, headers, body).await?;
+    // A launcher reports before each start, which may follow the stop too closely for a poll to fail.
+    let is_launcher = server_id.is_none();
+    if is_launcher {
+        api.handle.operator.repair.reset_catch_up();
+    }
+
     if let Some(server_id) = server_id
         && api.handle.status_link.is_some()
     {

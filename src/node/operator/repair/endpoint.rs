@@ -74,6 +74,7 @@ pub(crate) async fn get(
 
     // These can change while the index stays the same, so the ETag must cover them.
     let unindexed = (
+        voters.catching_up,
         voters.data_lost.len(),
         &voters.versions,
         &voters.cluster_version,
@@ -267,6 +268,7 @@ pub(crate) fn build_voters_response(
         troubles: seen.troubles.clone(),
         unknown: health.unknown,
         replication_pending: health.replication_pending,
+        catching_up: handle.operator.repair.get().catch_up.is_pending(),
     })
 }
 

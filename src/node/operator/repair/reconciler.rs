@@ -377,6 +377,7 @@ impl Reconciler {
             return self.handle_failed_poll(health, problem, should_warn).await;
         }
 
+        self.handle.operator.repair.reset_catch_up();
         let health = ServerHealth {
             state: LocalServerState::Down,
             has_timed_out: matches!(error.fault, Fault::Silent(_)),

@@ -64,6 +64,7 @@ pub(super) fn list(snapshot: &Snapshot) -> Voters {
         troubles: Vec::new(),
         unknown: BTreeMap::new(),
         replication_pending: None,
+        catching_up: false,
         data_lost: BTreeMap::new(),
         versions: BTreeMap::new(),
         cluster_version: None,

@@ -13,6 +13,7 @@ use chronik_core::{
     shared_state::RepairCause,
 };
 use chronik_rules::{
+    catch_up::CatchUp,
     planner::SharedState,
     survivors::{self, Ejected, MajorityWatch, Outlived, Support, Unmanaged},
 };
@@ -68,6 +69,12 @@ impl Repair {
 
     pub(crate) fn handle_poll(&self, seen: &PolledServerStatus) {
         self.state.update(|state| state.copy.handle_poll(seen));
+    }
+
+    /// Notes that the local server has stopped or is about to start, so that it has to catch up again.
+    pub(crate) fn reset_catch_up(&self) {
+        self.state
+            .update(|state| state.catch_up = CatchUp::default());
     }
 
     /// Stores the committed index that `exec` has read from the stopped server's data.
@@ -146,6 +153,7 @@ impl Repair {
 pub(crate) struct RepairState {
     /// Updated just before the poll that it belongs to.
     pub(crate) server_health: ServerHealth,
+    pub(crate) catch_up: CatchUp,
     pub(crate) verdict: ShownVerdict,
     pub(crate) contact: OwnContact,
     pub(crate) data_loss: LostVoters,

@@ -16,6 +16,7 @@ use chronik_core::{
 use chronik_os::clock::now;
 use chronik_rules::{
     admission::{Change, ClusterObservation, JoiningServer, NamedMember, ObservedHealth},
+    catch_up::OwnCopies,
     planner::{
         self, AwaitedStep, Evidence, Inputs, POLL_INTERVAL, Plan, PlannedChange, Planner, Request,
         ServerView, StepError, Update,
@@ -184,6 +185,7 @@ impl ChangeApplier {
         let plan = self.with_inputs(&view, cluster, request, |planner, inputs| {
             planner.plan(inputs, &evidence)
         });
+        self.follow_catch_up(&view, &plan);
         let mut status = status(&plan, poll, evidence.placement.pending);
         self.begin_plan(&plan, poll).await?;
 
@@ -347,9 +349,12 @@ impl ChangeApplier {
         let survey = self
             .link
             .survey(update, surveyed_agents, checks.about.clone());
+        // The last placement may be from before the server's start.
+        let catch_up = self.handle.operator.repair.get().catch_up;
+        let must_be_fresh = checks.placement || catch_up.is_pending();
         let placement = self
             .replication
-            .check(poll.driver, reported, checks.placement, now());
+            .check(poll.driver, reported, must_be_fresh, now());
         let (evidence, reports, placement) = tokio::join!(poll.check(&checks), survey, placement);
 
         let mut reports = reports?;
@@ -369,6 +374,21 @@ impl ChangeApplier {
             placement: placement.map(|member| poll.server_id(member)),
             ..evidence
         })
+    }
+
+    /// Records whether the local server's own copies are current, for `health --for ready`.
+    fn follow_catch_up(&self, view: &ServerView, plan: &Plan) {
+        let agent = self.handle.snapshot().about.id;
+        let has_leader = view.leader.is_some();
+        let placement = &plan.observation.facts.placement;
+
+        self.handle.operator.repair.state.update(|state| {
+            let verdict = state.verdict.current.as_ref();
+            let member = verdict.and_then(|(verdict, _)| verdict.member(agent));
+            let log = member.map(|member| member.state);
+            let copies = OwnCopies::of(&view.me, has_leader, log, placement);
+            state.catch_up.handle_poll(copies, now());
+        });
     }
 
     /// Carries out the parts of `plan` that come before its membership change, such as announcing that change.

@@ -9,7 +9,7 @@ use chronik_core::{
         Copies, DataProblem, Departure, Holder, ListState, Obstacle, RefusalKind, RenewalRefused,
     },
 };
-use chronik_rules::status::HostHealth;
+use chronik_rules::{catch_up::CatchUp, status::HostHealth};
 use chronik_servers::{Leader, PolledMemberStatus, ServerHealth, WaitingServerStatus};
 
 use super::*;
@@ -22,6 +22,7 @@ use crate::{
 struct Variant {
     case: Case,
     probe: Option<ServerHealth>,
+    catch_up: CatchUp,
     unreachable: Vec<u8>,
     renewal_refusal: Option<RenewalRefused>,
 }
@@ -289,6 +290,13 @@ fn status_of_a_troubled_local_server_matches_its_golden_file() {
                 }),
             ),
             (
+                "catching up",
+                Variant {
+                    catch_up: CatchUp::Pending,
+                    ..Case::new().led_by(1).into()
+                },
+            ),
+            (
                 "replication pending",
                 Variant {
                     probe: Some(ServerHealth {
@@ -503,6 +511,7 @@ impl From<Case> for Variant {
         Self {
             case,
             probe: None,
+            catch_up: CatchUp::Done,
             unreachable: Vec::new(),
             renewal_refusal: None,
         }
@@ -678,6 +687,7 @@ fn write_variant(text: &mut String, name: &str, variant: Variant) {
     operator.status.set_roster(&snapshot.roster);
     operator.status.set_unreachable(unreachable.collect());
     operator.status.set_renewal_refusal(variant.renewal_refusal);
+    operator.repair.update(|it| it.catch_up = variant.catch_up);
     if let Some(probe) = variant.probe {
         operator.repair.update(|it| it.server_health = probe);
     }
