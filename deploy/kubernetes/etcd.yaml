@@ -195,7 +195,7 @@ spec:
             - /chronik-agent/bin/chronik-agent
             - health
             - --for
-            - vote
+            - ready
           failureThreshold: 3
           periodSeconds: 2
           timeoutSeconds: 10

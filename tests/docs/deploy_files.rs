@@ -71,17 +71,13 @@ fn compose_environment_is_accepted() {
     }
 }
 
-/// The chart's plain preset names 2.10.4. Newer versions cannot use its data, so that must never change.
-/// The Compose files have no default. The tag of the agent follows each release.
+/// No recipe has a default version of Chronik, because a newer one may not read the data. The tag of the agent follows
+/// each release.
 #[test]
-fn chronik_recipes_name_the_current_agent_and_keep_their_default_server() {
+fn chronik_recipes_name_the_current_agent_and_no_default_server() {
     let read = |file| std::fs::read_to_string(deploy_path(file)).unwrap();
-    let default_chronik = "2.10.4";
 
-    assert!(
-        read("helm/chronik-agent/presets/chronik.yaml")
-            .contains(&format!("/chronik-stream:{default_chronik}\n"))
-    );
+    assert!(read("helm/chronik-agent/presets/chronik.yaml").contains("/chronik-stream\n"));
 
     let current_agent = env!("CARGO_PKG_VERSION");
     for (file, agent_image) in [

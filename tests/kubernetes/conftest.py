@@ -5,8 +5,9 @@ from pathlib import Path
 
 import images
 import pytest
+import yaml
 from clients import Chronik, Etcd, Nats
-from commands import attempt, run
+from commands import REPO, attempt, run
 from machine import ADDRESS
 from node import Node
 from release import CHART, Release
@@ -75,7 +76,7 @@ def chronik(request: pytest.FixtureRequest) -> Iterator[Release]:
     if not (server := Path(os.environ.get("CHRONIK_SERVER", ""))).is_file():
         pytest.skip("NOT TESTED: CHRONIK_SERVER does not name the server's binary")
     node = request.getfixturevalue("node")
-    repository = images.image_in(f"{CHART}/presets/chronik.yaml", "chronik-stream").split(":")[0]
+    repository = yaml.safe_load((REPO / CHART / "presets/chronik.yaml").read_text())["image"]
     images.load_chronik(f"{repository}:{images.chronik_version_in_guide()}", server)
     resolver = node.write("resolv.conf", f"nameserver {ADDRESS}\nsearch cluster.local\noptions ndots:5\n")
     run("mount", "--bind", resolver, "/etc/resolv.conf")

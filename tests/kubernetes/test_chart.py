@@ -62,18 +62,12 @@ def test_chart_has_the_agents_version():
         ({"nameOverride": "A"}, "set fullnameOverride"),
         ({"gossip": {}}, "set gossip.existingSecret"),
         ({"auth": {}}, "set auth.enabled=true and server.existingSecret for a new cluster"),
-        ({"preset": "chronik"}, "set preset=chronik-2.20.7 for a new cluster"),
-        ({"preset": "chronik", "server": {"image": {"repository": "r.test/chronik"}}}, "names no version"),
-        ({"preset": "chronik-2.20.7"}, "set server.existingSecret"),
-        ({"preset": "chronik-2.20.7", "auth": {"enabled": True}}, "auth.enabled is not supported"),
+        ({"preset": "chronik-2.23.11"}, "set server.existingSecret"),
+        ({"preset": "chronik-2.23.11", "auth": {"enabled": True}}, "auth.enabled is not supported"),
         ({"snapshots": {"schedule": "@daily"}}, "snapshots.existingClaim"),
         ({"backup": {"autoRecover": True}}, "backup.autoRecover needs a store"),
         ({"backup": {"url": "s3://b", "existingClaim": "b"}}, "both set"),
         ({"backup": {"url": "s3://b", "interval": "5"}}, "interval"),
-        (
-            {"preset": "chronik-2.10.4", "backup": {"url": "s3://b", "autoRecover": True}},
-            "autoRecover is not supported",
-        ),
         (
             {"etcd": {"autoCompactionRetention": "1h"}, "server": {"extraArgs": ["--auto-compaction-mode=revision"]}},
             "already configures",
@@ -81,7 +75,7 @@ def test_chart_has_the_agents_version():
         ({"backup": {"restoreFrom": "s3://a"}}, "backup.restoreFrom needs a store"),
         ({"backup": {"url": "s3://a", "restoreFrom": "s3://a/"}}, "give the release a new store"),
         (
-            {"preset": "chronik-2.20.7", "backup": {"url": "s3://b", "restoreFrom": "s3://a"}},
+            {"preset": "chronik-2.23.11", "backup": {"url": "s3://b", "restoreFrom": "s3://a"}},
             "restoreFrom is not supported",
         ),
         ({"auth": {"enabled": True}}, "set server.existingSecret"),
@@ -89,17 +83,20 @@ def test_chart_has_the_agents_version():
         ({"tls": {"auto": True}}, "set tls.existingCaSecret"),
         ({"tls": {"existingCaSecret": "ca"}}, "tls.existingCaSecret needs tls.auto"),
         ({"tls": {"auto": True, "existingCaSecret": "ca", "existingSecret": "tls"}}, "exclude each other"),
-        ({"preset": "chronik-2.20.7", "tls": {"auto": True}}, "tls.auto is not supported"),
+        ({"preset": "chronik-2.23.11", "tls": {"auto": True}}, "tls.auto is not supported"),
         ({"backup": {"existingKeySecret": "key"}}, "backup.existingKeySecret needs a store"),
         ({"preset": "chronik-latest"}, "preset"),
         ({"preset": "chronik-2.20"}, "preset"),
         (
-            {"preset": "chronik-2.20.7", "backup": {"url": "s3://b", "autoRecover": True}},
+            {"preset": "chronik-2.23.11", "backup": {"url": "s3://b", "autoRecover": True}},
             "autoRecover is not supported",
         ),
         ({"bootstrapExpect": 1}, "bootstrapExpect"),
         ({"preset": "none"}, "server.kind is not set"),
-        ({"preset": "chronik-2.20.7", "tls": {"existingSecret": "tls"}}, 'not supported with preset "chronik-2.20.7"'),
+        (
+            {"preset": "chronik-2.23.11", "tls": {"existingSecret": "tls"}},
+            'not supported with preset "chronik-2.23.11"',
+        ),
     ],
 )
 def test_invalid_values_are_named(values, message):
@@ -163,7 +160,7 @@ def test_monitoring_matches_the_pods():
     assert "ChronikAgentWritesFailing" in rules
 
 
-@pytest.mark.parametrize("preset", ["etcd", "chronik-2.20.7"])
+@pytest.mark.parametrize("preset", ["etcd", "chronik-2.23.11"])
 def test_api_server_accepts_the_preset(node, preset):
     name = preset.split("-")[0]
     run("kubectl", "create", "namespace", f"dry-{name}")
@@ -213,13 +210,13 @@ def test_image_names(image, registry, expected):
 @pytest.mark.parametrize(
     ("values", "expected"),
     [
-        ({"preset": "chronik-2.10.4"}, f"{CHRONIK}:2.10.4"),
-        ({"preset": "chronik-2.10.4", "server": {"image": {"repository": "r.test/chronik"}}}, "r.test/chronik:2.10.4"),
-        ({"preset": "chronik", "server": {"image": "r.test/chronik:own"}}, "r.test/chronik:own"),
-        ({"preset": "chronik", "server": {"image": {"tag": "v2.10.4"}}}, f"{CHRONIK}:v2.10.4"),
+        ({"preset": "chronik-2.12.0"}, f"{CHRONIK}:2.12.0"),
         ({"preset": "chronik-2.20.7"}, f"{CHRONIK}:2.20.7"),
+        ({"preset": "chronik-2.23.11"}, f"{CHRONIK}:2.23.11"),
+        ({"preset": "chronik-2.20.7", "server": {"image": {"repository": "r.test/chronik"}}}, "r.test/chronik:2.20.7"),
+        ({"preset": "chronik-2.23.11", "server": {"image": "r.test/chronik:own"}}, "r.test/chronik:own"),
         ({"preset": "chronik-3.0.1", "global": {"imageRegistry": "r.test"}}, "r.test/lspecian/chronik-stream:3.0.1"),
-        ({"preset": "chronik-2.20.7", "server": {"image": {"tag": "own"}}}, f"{CHRONIK}:own"),
+        ({"preset": "chronik-2.23.11", "server": {"image": {"tag": "own"}}}, f"{CHRONIK}:own"),
     ],
 )
 def test_values_alone_decide_chroniks_version(values, expected):
@@ -230,16 +227,39 @@ def test_values_alone_decide_chroniks_version(values, expected):
 
 def test_presets_of_chronik_differ_only_in_the_image():
     version = chronik_version_in_guide()
-    old, current = (pod_of({"preset": f"chronik-{it}", "server": ADMIN_KEY}) for it in ("2.10.4", version))
+    old, current = (pod_of({"preset": f"chronik-{it}", "server": ADMIN_KEY}) for it in ("2.12.0", version))
     old["containers"][0]["image"] = f"{CHRONIK}:{version}"
-    assert current == old and not version.startswith("2.10.")
+    assert current == old
 
 
-def test_reused_values_keep_chroniks_version(released_chart, tmp_path, connected):
-    chart = shutil.copytree(REPO / CHART, tmp_path / "chart")
-    shutil.copy(released_chart / "values.yaml", chart)
-    pod = connected([EARLIER_ACCOUNT], "preset=chronik", chart=chart)["StatefulSet"]["spec"]["template"]["spec"]
-    assert pod["containers"][0]["image"] == f"{CHRONIK}:2.10.4"
+@pytest.mark.parametrize(
+    "values",
+    [
+        {"preset": "chronik"},
+        {"preset": "chronik", "patchOnly": True},
+        {"preset": "chronik", "server": {"image": "r.test/chronik:own"}},
+        {"preset": "chronik-2.9.0"},
+        {"preset": "chronik-2.10.4"},
+        {"preset": "chronik-2.11.9"},
+        {"preset": "chronik-2.23.11", "server": {"image": {"tag": "v2.10.4"}}},
+    ],
+)
+def test_old_chronik_is_refused_with_the_way_out(values):
+    result = render(values | {"server": values.get("server", {}) | ADMIN_KEY})
+    assert result.returncode != 0 and not result.stdout
+    for advice in ("keep the chart of 0.10.0", '"Move to a new cluster"', "set preset=chronik-2.23.11"):
+        assert advice in result.stderr
+
+
+@pytest.mark.parametrize("values", [{}, {"preset": "chronik-2.23.11", "server": ADMIN_KEY}])
+def test_every_preset_probes_only_its_pod_and_leaves_the_stop_to_exec(values):
+    (server,) = pod_of(values)["containers"]
+    agent, subcommand = server["command"][:2]
+    assert subcommand == "exec"
+    assert server["readinessProbe"]["exec"]["command"] == [agent, "health", "--for", "ready"]
+    assert server["lifecycle"] == {
+        "preStop": {"exec": {"command": [agent, "leave", "--if-scaled-down", "--timeout", "90s"]}}
+    }
 
 
 KINDS = {
@@ -265,7 +285,7 @@ class ApiServer(BaseHTTPRequestHandler):
     def reply(self, path):
         groups = [(name.removesuffix("/v1"), {"groupVersion": name, "version": "v1"}) for name in KINDS]
         fixed = {
-            "/version": {"major": "1", "minor": "34", "gitVersion": "v1.34.0"},
+            "/version": {"major": "1", "minor": self.server.minor, "gitVersion": f"v1.{self.server.minor}.0"},
             "/api": {"versions": ["v1"]},
             "/apis": {"groups": [{"name": name, "versions": [it], "preferredVersion": it} for name, it in groups[1:]]},
         }
@@ -296,7 +316,8 @@ def connected(tmp_path):
         flags = [f"--kubeconfig={tmp_path}/config", f"--kube-apiserver=http://127.0.0.1:{server.server_port}"]
         flags += ["--namespace=default", "--is-upgrade", "--dry-run=server", "--disable-openapi-validation"]
 
-        def connected(existing, *values, chart=CHART):
+        def connected(existing, *values, chart=CHART, minor="34"):
+            server.minor = minor
             existing = [*existing, stub("ServiceAccount", "default")]
             server.objects = {f"{one['kind'].lower()}s/{one['metadata']['name']}": one for one in existing}
             manifest = run("helm", "template", "etcd", chart, *(f"--set={it}" for it in values), *flags)
@@ -309,10 +330,9 @@ def connected(tmp_path):
 @pytest.mark.parametrize(
     ("presets", "version"),
     [
-        (["chronik", "chronik", "chronik"], "2.10.4"),
         (["chronik-2.20.7", "chronik-2.20.7"], "2.20.7"),
         (["chronik-2.20.7", "chronik", "chronik"], "2.20.7"),
-        (["chronik-2.20.7", "chronik-2.20.8", "chronik"], "2.20.8"),
+        (["chronik-2.23.10", "chronik-2.23.11", "chronik"], "2.23.11"),
     ],
 )
 def test_upgrade_without_reused_values_keeps_chroniks_version(connected, presets, version):
@@ -322,10 +342,43 @@ def test_upgrade_without_reused_values_keeps_chroniks_version(connected, presets
     assert release["StatefulSet"]["spec"]["template"]["spec"]["containers"][0]["image"] == f"{CHRONIK}:{version}"
 
 
-def test_installation_needs_chroniks_version(connected):
-    for existing in ([], [VOLUME]):
-        with pytest.raises(AssertionError, match="preset=chronik names no version"):
-            connected(existing, "preset=chronik")
+def running_chronik(version, probe=""):
+    container = {"name": "chronik", "image": f"{CHRONIK}:{version}", "readinessProbe": {"exec": {"command": [probe]}}}
+    spec = {"replicas": 3, "template": {"spec": {"containers": [container]}}}
+    return stub("StatefulSet", "etcd") | {"apiVersion": "apps/v1", "spec": spec}
+
+
+@pytest.mark.parametrize(
+    ("existing", "preset"),
+    [
+        ([], "chronik"),
+        ([VOLUME], "chronik"),
+        ([EARLIER_ACCOUNT], "chronik"),
+        ([EARLIER_ACCOUNT, running_chronik("2.10.4")], "chronik-2.23.11"),
+    ],
+)
+def test_release_that_may_have_old_data_is_refused(connected, existing, preset):
+    with pytest.raises(AssertionError, match=r"keep the chart of 0\.10\.0"):
+        connected(existing, f"preset={preset}")
+
+
+def test_pods_with_the_probe_of_the_last_release_are_replaced_one_at_a_time(connected):
+    old = running_chronik("2.20.7", '"$0" health --for replicated || "$0" health --for leader')
+    partition = "updateStrategy.rollingUpdate.partition"
+
+    def upgrade(running, *values, minor="37"):
+        return connected([EARLIER_ACCOUNT, running], "preset=chronik-2.20.7", *values, minor=minor)["StatefulSet"]
+
+    for values in ([], [f"{partition}=1"]):
+        with pytest.raises(AssertionError, match=f"upgrade with {partition}=2"):
+            upgrade(old, *values)
+    assert "updateStrategy" not in upgrade(old, minor="36")["spec"]
+    assert upgrade(old, "updateStrategy.type=OnDelete")["spec"]["updateStrategy"] == {"type": "OnDelete"}
+
+    running = old
+    for number in (2, 1, 0):
+        running = upgrade(running, f"{partition}={number}")
+        assert running["spec"]["updateStrategy"] == {"rollingUpdate": {"partition": number}}
 
 
 def protections(release):
@@ -341,7 +394,7 @@ def protections(release):
         (("networkPolicy.enabled=false",), (True, False)),
         (("tls.existingSecret=tls",), (False, True)),
         (("tls.existingSecret=tls", "tls.clientAuth=false"), (True, True)),
-        (("preset=chronik-2.20.7",), (False, True)),
+        (("preset=chronik-2.23.11",), (False, True)),
     ],
 )
 def test_new_release_is_protected_and_stays_so(connected, values, expected):
@@ -359,7 +412,7 @@ def test_existing_cluster_keeps_its_clients(connected, existing):
 
 
 def test_cluster_that_may_exist_keeps_only_its_client_port_open():
-    rules = objects({"preset": "chronik-2.20.7", "server": ADMIN_KEY})["NetworkPolicy"]["spec"]["ingress"]
+    rules = objects({"preset": "chronik-2.23.11", "server": ADMIN_KEY})["NetworkPolicy"]["spec"]["ingress"]
     assert [rule for rule in rules if "from" not in rule] == [{"ports": [{"port": 9092}]}]
     assert "NetworkPolicy" not in objects({"networkPolicy": {"enabled": False}})
 

@@ -6,8 +6,8 @@ enabled: true
 nameOverride: ""
 fullnameOverride: ""
 
-# Defaults for `server`, from presets/: etcd, chronik-X.Y.Z, or none. X.Y.Z is the version of Chronik, which no chart upgrade changes.
-# Only `helm upgrade` accepts plain `chronik`. It keeps the version that the release's preset named before, or else 2.10.4.
+# Defaults for `server`, from presets/: etcd, chronik-X.Y.Z, or none. X.Y.Z is the version of Chronik, 2.12 or later, which no chart upgrade changes.
+# Only `helm upgrade` accepts plain `chronik`, and only if the release's preset has named a version before, which it keeps.
 preset: etcd
 
 # The number of pods: odd, or 0. If unset, an installation has 3, and an upgrade keeps the number that `kubectl scale` set.

@@ -1,7 +1,7 @@
 kind: chronik
 container: chronik
-# Never change this tag: releases with the plain preset `chronik` run on data of this version. chronik-X.Y.Z replaces it.
-image: ghcr.io/lspecian/chronik-stream:2.10.4
+# The preset chronik-X.Y.Z adds the tag.
+image: ghcr.io/lspecian/chronik-stream
 execArgs: [--attest, /var/lib/chronik]
 command: [chronik-server, start]
 dataMount: /var/lib/chronik

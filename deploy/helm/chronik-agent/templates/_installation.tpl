@@ -39,13 +39,9 @@ Without access to Kubernetes, as in `helm template`, the cluster may exist alrea
 {{- end -}}
 {{- if kindIs "bool" (.Values.etcd).autoDefrag }}{{ $_ := set $kept "autoDefrag" .Values.etcd.autoDefrag }}{{ end -}}
 {{- with .Values.spread.minDomains }}{{ $_ := set $kept "minDomains" . }}{{ end -}}
-{{- /* Kept, so that an upgrade with the plain preset does not start 2.10.4 on newer data. */ -}}
+{{- /* Kept, so that an upgrade with the plain preset keeps the version. */ -}}
 {{- if hasPrefix "chronik-" .Values.preset }}{{ $_ := set $kept "chronikVersion" (trimPrefix "chronik-" .Values.preset) }}{{ end -}}
-{{- $image := (.Values.server).image | default dict -}}
-{{- $namesVersion := or (kindIs "string" $image) $image.tag $image.digest -}}
-{{- if and (eq .Values.preset "chronik") (not $account) (not $namesVersion) (not .Values.patchOnly) -}}
-  {{- fail "preset=chronik names no version: set preset=chronik-2.20.7 for a new cluster, or preset=chronik-2.10.4 for one that has run with the plain preset" -}}
-{{- end -}}
+{{- if hasPrefix "chronik" .Values.preset }}{{ include "chronik.refuseOldChronik" (list . $kept.chronikVersion) }}{{ end -}}
 
 {{- /* A lone pod bootstraps by itself. That ends with the first growth, after which it could start a second cluster. */ -}}
 {{- $replicas := include "chronik.replicas" . | int -}}
@@ -59,6 +55,38 @@ Without access to Kubernetes, as in `helm template`, the cluster may exist alrea
 {{- if lookup "v1" "ServiceAccount" .Release.Namespace (print (include "chronik.name" .) "-agent") }}true
 {{- else if lookup "v1" "ServiceAccount" .Release.Namespace "default" }}true
 {{- else if lookup "v1" "ServiceAccount" "default" "default" }}true
+{{- end -}}
+{{- end -}}
+
+{{/*
+Takes the root context, and the version that this or an earlier preset has named. Without one, the data is that of 2.10.4.
+The images count too, because a newer server cannot read the data of one that runs.
+*/}}
+{{- define "chronik.refuseOldChronik" -}}
+{{- $root := first . -}}
+{{- $version := last . | default "2.10.4" -}}
+{{- $images := list (include "chronik.image" (list $root ($root.Values.server).image (print "chronik:" $version))) -}}
+{{- range lookup "apps/v1" "StatefulSet" $root.Release.Namespace (include "chronik.name" $root) | dig "spec" "template" "spec" "containers" list -}}
+  {{- if eq .name (($root.Values.server).container | default "chronik") }}{{ $images = append $images .image }}{{ end -}}
+{{- end -}}
+{{- if or (semverCompare "<2.12.0" $version) (regexMatch `:v?2\.1[01]\b` (join " " $images)) -}}
+  {{- fail "Chronik before 2.12 is not supported, and the plain preset chronik stands for 2.10.4. For an existing release, keep the chart of 0.10.0, and move the messages as in \"Move to a new cluster\" in docs/servers/chronik.md. For a new cluster, name a version: set preset=chronik-2.23.11" -}}
+{{- end -}}
+{{- end -}}
+
+{{/*
+Chronik's pods of 0.10.0 become unready when another pod stops, and Kubernetes 1.37 then deletes them too.
+A partition keeps them out of the rollout until their turn.
+*/}}
+{{- define "chronik.refuseUnsafeRollout" -}}
+{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "chronik.name" .) -}}
+{{- $replicas := dig "spec" "replicas" 0 $running | int -}}
+{{- $hasSharedProbe := dig "spec" "template" "spec" "containers" list $running | toJson | contains "health --for leader" -}}
+{{- $deletesUnready := semverCompare ">=1.37.0-0" .Capabilities.KubeVersion.Version -}}
+{{- $strategy := .Values.updateStrategy | default dict -}}
+{{- $isPaced := or (eq (toString $strategy.type) "OnDelete") (ge (dig "rollingUpdate" "partition" 0 $strategy | int) (sub $replicas 1)) -}}
+{{- if and $hasSharedProbe $deletesUnready (not $isPaced) -}}
+  {{- fail (printf "this rollout would stop all pods at once: upgrade with updateStrategy.rollingUpdate.partition=%d, and lower that by one whenever all pods are available, as in \"Upgrade\" in docs/how-to/kubernetes.md" (sub $replicas 1)) -}}
 {{- end -}}
 {{- end -}}
 

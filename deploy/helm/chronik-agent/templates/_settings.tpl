@@ -4,9 +4,7 @@
 {{- define "chronik.server" -}}
 {{- $server := .Files.Get (printf "presets/%s.yaml" (splitList "-" .Values.preset | first)) | fromYaml -}}
 {{- if hasPrefix "chronik" .Values.preset -}}
-  {{- with (include "chronik.installation" . | fromJson).chronikVersion -}}
-    {{- $_ := set $server "image" (print (splitList ":" $server.image | first) ":" .) -}}
-  {{- end -}}
+  {{- $_ := set $server "image" (print $server.image ":" (include "chronik.installation" . | fromJson).chronikVersion) -}}
 {{- end -}}
 {{- $preset := deepCopy $server -}}
 {{- range $key, $value := .Values.server }}{{ $_ := set $server $key $value }}{{ end -}}

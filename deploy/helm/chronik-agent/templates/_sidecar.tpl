@@ -135,14 +135,10 @@ spec:
         - {{ toJson . }}
         {{- end }}
       {{- end }}
-      # Ready means that the server votes and has a leader.
+      # Ready means that the server votes, and has caught up since its start. No other pod's fault may fail this probe,
+      # because a rollout deletes all unready pods at once.
       readinessProbe:
-        {{- if eq $server.kind "chronik" }}
-        # Chronik's replicas must also be in sync, so that a rollout or an eviction waits for them. The leader stays ready for the clients.
-        exec: {command: [/bin/sh, -c, '"$0" health --for replicated || "$0" health --for leader', /chronik-agent/bin/chronik-agent]}
-        {{- else }}
-        exec: {command: [/chronik-agent/bin/chronik-agent, health, --for, vote]}
-        {{- end }}
+        exec: {command: [/chronik-agent/bin/chronik-agent, health, --for, ready]}
         {{- merge dict ($server.readinessProbe | default dict) (dict "periodSeconds" 2 "timeoutSeconds" 10 "failureThreshold" 3) | toYaml | nindent 8 }}
       {{- with pick $server "livenessProbe" "startupProbe" }}
       {{- toYaml . | nindent 6 }}

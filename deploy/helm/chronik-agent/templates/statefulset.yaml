@@ -1,6 +1,7 @@
 {{- $name := include "chronik.name" . }}
 {{- if not .Values.patchOnly }}
 {{- $server := include "chronik.server" . | fromYaml }}
+{{- include "chronik.refuseUnsafeRollout" . }}
 {{- $pod := include "chronik.sidecar" . | fromYaml }}
 {{- if $pod.Error }}{{ fail $pod.Error }}{{ end }}
 
