@@ -212,6 +212,14 @@ impl PollSchedule {
         }
     }
 
+    /// Handles the news that the instance which the last poll listed at this host's address has ended. The platform has
+    /// yet to list this host, then. Call [`Self::handle_view`] afterwards.
+    pub fn handle_outdated_instance(&mut self) {
+        if let Some(last) = &mut self.last {
+            last.is_unlisted = true;
+        }
+    }
+
     /// Handles gossip's request, made at `asked_at`, for a result that is newer than that.
     pub fn handle_request(&mut self, asked_at: Instant) {
         if self.last.is_some_and(|last| last.began <= asked_at) {

@@ -10,7 +10,7 @@ use crate::{
     membership::Membership,
     mode::VoterSource,
     node::{Endpoints, NodeId},
-    succession::{ListState, Succession, SuccessionView},
+    succession::{ListState, Succession, SuccessionView, VoterHosts},
 };
 
 /// The voters, whose list that is, and what is known about their data and about changes to the list.
@@ -24,6 +24,8 @@ pub struct Roster {
     pub successors: Option<Successors>,
     /// The state of that list. Apart from the evidence about missing voters, it describes only the agents' own.
     pub list: ListState,
+    /// Where the voters run, or last ran.
+    pub hosts: VoterHosts,
 }
 
 impl Roster {
@@ -52,7 +54,10 @@ impl Roster {
         if roster.source == VoterSource::Agents {
             roster.list = succession.describe(view, now);
         }
-        roster.list.add_announcements(&cluster, membership);
+        roster.hosts = succession.hosts().clone();
+        roster
+            .list
+            .add_announcements(&cluster, &roster.hosts, membership);
         roster.cluster = Some(cluster);
         roster
     }

@@ -15,7 +15,7 @@
 //! - `copies` says whether a host may go, `recheck` has the copies that stay checked again, and `going` marks its seat.
 //! - `renewal` starts a new list without a live majority, from the inventories that `operator/cloud/inventory` takes.
 //!   `restart` does so on an operator's word, or if only the agents' state was lost.
-//! - `voter_hosts` remembers the current voters' instances for that, and nothing about earlier ones.
+//! - `voter_hosts` remembers the current voters' instances, also if a server lists the voters.
 //! - `abandoned` deletes the initial configuration of a cluster that has ended with its hosts.
 //! - `model_check` shows that one list is chosen for each change, and that no partition has two quorums, even across a
 //!   renewal.
@@ -111,18 +111,24 @@ const NEW_HOST_TIME: Duration = Duration::from_secs(90);
 /// Limit on the messages that wait for the disk. A lost message only costs a ballot.
 const MAX_HELD_MESSAGES: usize = 256;
 
-/// The state that must survive a restart.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// The state that must survive a restart. Each part has a file of its own.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SuccessionRecord {
+    /// `None` while there is nothing to store about the agents' own list, as with a driver.
+    pub list: Option<ListRecord>,
+    /// The voters' hosts, whoever lists the voters.
+    pub hosts: VoterHosts,
+}
+
+/// The agents' own list, and this node's vote on the next one.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListRecord {
     node: NodeId,
     cluster_id: ClusterId,
     #[serde(flatten)]
     state: DurableState,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     presented: Option<Presented>,
-    /// Stored in a file of its own, which release 0.6.0 ignores.
-    #[serde(skip)]
-    pub hosts: VoterHosts,
 }
 
 /// The wire format. Its variant numbers set it apart from the messages of the membership RPC. The seats belong to the
@@ -176,7 +182,7 @@ pub(crate) struct Succession {
     pub(crate) intent: Intent,
     /// The consensus of the cluster with this id. `None` until a cluster is known.
     current: Option<(ClusterId, Consensus)>,
-    stored: Option<SuccessionRecord>,
+    stored: SuccessionRecord,
     /// The messages that have yet to be sent. Votes are held back until the state is stored.
     held: Outgoing,
     /// The inquiries, the rechecks and their answers, which depend on no stored state.
@@ -206,7 +212,7 @@ impl Succession {
             rng: StdRng::seed_from_u64(0),
             intent: Intent::default(),
             current: None,
-            stored: None,
+            stored: SuccessionRecord::default(),
             held: Vec::new(),
             unheld: Vec::new(),
             deferred: None,
@@ -232,16 +238,16 @@ impl Succession {
     ) {
         self.intent.participation = participation;
         self.rng = StdRng::seed_from_u64(seed);
-        self.stored = stored;
+        self.stored = stored.unwrap_or_default();
+        self.hosts = self.stored.hosts.clone();
         self.current = None;
 
         // A voter announces its list even while a conflict keeps it from selecting a cluster.
-        if let Some(record) = &self.stored
+        if let Some(record) = &self.stored.list
             && record.node == self.me
         {
             let consensus = Consensus::new(self.me, record.state.clone());
             self.current = Some((record.cluster_id, consensus));
-            self.hosts = record.hosts.clone();
             self.presented = record.presented;
         }
     }
@@ -559,14 +565,12 @@ impl Succession {
                     self.process(from, message, view, now);
                 }
             }
-            Envelope::Inquiry(_) => self.answer_inquiry(from),
+            Envelope::Inquiry(_) => self.answer_inquiry(from, cluster_id),
             Envelope::Recheck(_, message) => self.rechecks.handle_message(from, message, now),
             Envelope::Hosts(_, list, hosts, seats) => {
                 self.learn(from, &list, seats, view);
                 self.derive_missing_seats(view);
-                if let Some((_, consensus)) = &self.current {
-                    self.hosts.complete(&consensus.list().voters, hosts);
-                }
+                self.hosts.complete(&self.present_voters(view), hosts);
             }
         }
     }
@@ -665,36 +669,46 @@ impl Succession {
 
     /// Returns the record to store, if it differs from the stored one.
     pub(crate) fn poll_save(&self) -> Option<SuccessionRecord> {
-        let (cluster_id, consensus) = self.current.as_ref()?;
-        let state = consensus.state();
-
-        // The initial state need not be stored, because it follows from the cluster's initial members.
-        let is_initial = state.list.index == 0
-            && state.promised.is_none()
-            && self.hosts.is_empty()
-            && self.presented.is_none()
-            && self
-                .stored_record(*cluster_id)
-                .is_none_or(|record| record.presented.is_none());
-        let is_stored = self.stored_record(*cluster_id).is_some_and(|record| {
-            record.state == *state
-                && record.hosts == self.hosts
-                && record.presented == self.presented
-        });
-        if is_initial || is_stored {
+        let list = self.unsaved_list();
+        if list.is_none() && self.hosts == self.stored.hosts {
             return None;
         }
         Some(SuccessionRecord {
-            node: self.me,
-            cluster_id: *cluster_id,
-            state: state.clone(),
-            presented: self.presented,
+            list: list.or_else(|| self.stored.list.clone()),
             hosts: self.hosts.clone(),
         })
     }
 
+    fn unsaved_list(&self) -> Option<ListRecord> {
+        let (cluster_id, consensus) = self.current.as_ref()?;
+        let state = consensus.state();
+
+        // The initial state need not be stored, because it follows from the cluster's initial members. In a conflict,
+        // however, only the record says which cluster has ended with the stored hosts.
+        let may_end_with_hosts = self.intent.participation.votes() && !self.hosts.is_empty();
+        let is_initial = state.list.index == 0
+            && state.promised.is_none()
+            && !may_end_with_hosts
+            && self.presented.is_none()
+            && self
+                .stored_record(*cluster_id)
+                .is_none_or(|record| record.presented.is_none());
+        let is_stored = self
+            .stored_record(*cluster_id)
+            .is_some_and(|record| record.state == *state && record.presented == self.presented);
+        if is_initial || is_stored {
+            return None;
+        }
+        Some(ListRecord {
+            node: self.me,
+            cluster_id: *cluster_id,
+            state: state.clone(),
+            presented: self.presented,
+        })
+    }
+
     pub(crate) fn saved(&mut self, record: SuccessionRecord, now: Instant) {
-        self.stored = Some(record);
+        self.stored = record;
         self.schedule.record_saved(now);
     }
 
@@ -737,8 +751,8 @@ impl Succession {
             .is_some_and(|consensus| consensus.state().promised.is_some())
     }
 
-    fn stored_record(&self, cluster_id: ClusterId) -> Option<&SuccessionRecord> {
-        let record = self.stored.as_ref()?;
+    fn stored_record(&self, cluster_id: ClusterId) -> Option<&ListRecord> {
+        let record = self.stored.list.as_ref()?;
         let applies = record.node == self.me && record.cluster_id == cluster_id;
         applies.then_some(record)
     }
@@ -755,7 +769,6 @@ impl Succession {
         self.held.clear();
         self.deferred = None;
         self.renewal = None;
-        self.hosts = VoterHosts::default();
         self.current = None;
         let Some(initial_config) = &cluster.initial_config else {
             return;
@@ -1009,13 +1022,37 @@ impl Succession {
         ReservedTag::Scope.of(&membership.members.get(&self.me)?.tags)
     }
 
-    /// Keeps the voters' hosts up to date, while the agents keep the list.
-    fn record_hosts(&mut self, view: &SuccessionView<'_>) {
-        let is_needed = !self.hosts.is_empty() || self.may_vote(view);
+    pub(crate) fn hosts(&self) -> &VoterHosts {
+        &self.hosts
+    }
 
-        if is_needed && let Some(holders) = self.policy(view).map(|policy| policy.holders()) {
-            self.hosts.update(&holders, view.membership);
+    /// Returns the voters on the list that counts, which is a server's or else the agents' own.
+    fn present_voters(&self, view: &SuccessionView<'_>) -> Voters {
+        if let Some(listed) = &view.server_voters {
+            return listed.clone();
         }
+        match self.policy(view) {
+            Some(policy) => policy.holders(),
+            None => view.cluster.voters.iter().filter_map(|it| it.id).collect(),
+        }
+    }
+
+    /// Keeps the hosts of the present voters up to date.
+    fn record_hosts(&mut self, view: &SuccessionView<'_>) {
+        let mut voters = self.present_voters(view);
+
+        // If the agent to which a voter's data has moved gives it up, the former agent is the voter again.
+        let may_return = |former: &NodeId| {
+            let current = view.bootstrap.current_agent_of(*former, view.cluster.id);
+            let agent = view.membership.members.get(&current);
+            voters.contains(&current)
+                && agent.is_some_and(|it| it.bootstrap.server_up != Some(true))
+        };
+        let known = self.hosts.voters();
+        let former = known.filter(|id| view.is_listed_by_server && !voters.contains(id));
+        voters.extend(Voters::from_iter(former.filter(may_return)));
+
+        self.hosts.update(&voters, view.membership);
     }
 
     fn assess_departures(&mut self, view: &SuccessionView<'_>, now: Instant) {
@@ -1050,26 +1087,30 @@ impl Succession {
         }
     }
 
-    /// Returns true if this node could ask the platform about a missing voter, but does not know its host.
+    /// Returns true if this node could act on the termination of a missing voter, but does not know its host.
     fn has_untraceable_voter(&self, view: &SuccessionView<'_>) -> bool {
-        let Some(policy) = self.policy(view) else {
+        let members = &view.membership.members;
+        let Some(own) = members.get(&self.me).and_then(Host::of) else {
             return false;
         };
+        let may_act = self.intent.participation == Participation::Driver
+            || (own.scope.is_some() && self.may_vote(view));
 
-        let is_untraceable =
-            |voter| !policy.is_live(voter) && self.hosts.instance_of(voter).is_none();
-        self.own_scope(view.membership).is_some()
-            && self.may_vote(view)
-            && policy.list.voters.iter().any(is_untraceable)
+        let is_untraceable = |voter: &NodeId| {
+            let is_live = members.get(voter).is_some_and(|it| it.status.is_active());
+            !is_live && self.hosts.instance_of(voter).is_none()
+        };
+        may_act && self.present_voters(view).iter().any(is_untraceable)
     }
 
-    fn answer_inquiry(&mut self, from: NodeId) {
-        if let Some((cluster_id, consensus)) = &self.current {
-            let list = consensus.list().clone();
-            let seats = consensus.seats().cloned();
-            let answer = Envelope::Hosts(*cluster_id, list, self.hosts.clone(), seats);
-            self.unheld.push((from, answer));
-        }
+    fn answer_inquiry(&mut self, from: NodeId, cluster_id: ClusterId) {
+        // An adopted cluster has no list of the agents, and the empty one outranks none.
+        let consensus = self.consensus();
+        let list = consensus.map(|it| it.list().clone()).unwrap_or_default();
+        let seats = consensus.and_then(Consensus::seats).cloned();
+
+        let answer = Envelope::Hosts(cluster_id, list, self.hosts.clone(), seats);
+        self.unheld.push((from, answer));
     }
 
     /// Returns the voters of a new list, if this node should try to start one.

@@ -16,6 +16,7 @@ use chronik_core::{
     escape::shown,
     node::TagKey,
     poll_schedule::{Poll, PollIntervals, PollOutcome, PollSchedule, PollView},
+    succession::Departure,
 };
 use chronik_os::clock::now;
 use chronik_providers::{
@@ -217,6 +218,10 @@ impl ProviderPoller {
 
     /// Passes the cluster's state to the schedule, and the time at which gossip last asked for a poll.
     fn update_schedule(&mut self, snapshot: &Snapshot, requested_at: Option<Instant>) {
+        if self.lists_ended_instance(snapshot) {
+            self.schedule.handle_outdated_instance();
+        }
+
         let cluster = snapshot.founding.cluster.as_ref();
         let view = PollView {
             me: snapshot.about.id,
@@ -231,6 +236,15 @@ impl ProviderPoller {
         if let Some(at) = requested_at {
             self.schedule.handle_request(at);
         }
+    }
+
+    /// Returns true if the last result has an instance at this host's address whose end the cloud has since confirmed.
+    fn lists_ended_instance(&self, snapshot: &Snapshot) -> bool {
+        let listed = own_instance::find(&self.report.instances, snapshot.about.advertised);
+        listed.is_some_and(|listed| {
+            let instance = format!("{}:{}", self.report.provider, listed.id);
+            Departure::of_instance(&instance, &snapshot.membership).is_some()
+        })
     }
 
     /// Records the result of a poll. A failed or partial poll keeps the earlier seeds.

@@ -5,6 +5,10 @@
 //! terminated only while it is down and its latest instance is on such a list. A node whose volume moves to a new instance keeps its id
 //! but publishes that instance, so the confirmation does not follow it.
 //!
+//! Gossip does not name the instance of a voter that it has forgotten, or whose agent has restarted while the cloud did not
+//! list it. The stored one counts then. Only the voters are sure to know it, so each of them asks. They do so even while that
+//! agent is alive, to learn whether it has moved: see [`Host::to_store`].
+//!
 //! Kubernetes keeps no record of a deleted pod. Its absence counts only for an agent with the member's own *scope*, which
 //! looks where that member has found itself. If an agent cannot ask, it says so in its tag, and the next one asks too.
 
@@ -17,20 +21,20 @@ use std::{
 };
 
 use chronik_core::{
-    membership::{Member, Membership, ReservedTag},
+    membership::{Membership, ReservedTag},
     node::{Epoch, NodeId},
-    succession::{Consequence, Departure, Host},
+    succession::{Consequence, Departure, Host, VoterHosts},
 };
 
 /// Minimum interval between two requests to the cloud. EC2 takes a minute or so to terminate an instance.
 const MIN_INTERVAL: Duration = Duration::from_secs(10);
-/// The same while the agents wait to replace a voter, whose quorum the next host of a refresh would end.
+/// The same while a voter is missing, whose quorum the next host of a refresh would end.
 const URGENT_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum interval between requests about one instance, which is reached by those that stay stopped.
 const MAX_INTERVAL: Duration = Duration::from_secs(600);
 /// Interval after a failed request.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
-/// The same while the agents wait to replace a voter.
+/// The same while a voter is missing.
 const URGENT_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// Time for which a confirmation stays published after its member was reaped, so that every agent sees it.
 const RETENTION: Duration = Duration::from_secs(60);
@@ -56,23 +60,27 @@ pub struct Terminations {
 }
 
 impl Terminations {
-    /// Returns the terminated members that have not returned since this was computed.
-    pub fn current<'a>(&self, membership: &'a Membership) -> impl Iterator<Item = &'a Member> {
-        self.members.iter().filter_map(|(id, epoch)| {
-            membership
-                .members
-                .get(id)
-                .filter(|member| member.epoch == *epoch && !member.status.is_active())
-        })
+    /// Returns the terminated members that have not returned since this was computed. Gossip may have forgotten them.
+    pub fn current(&self, membership: &Membership) -> BTreeSet<NodeId> {
+        let is_current = |(id, epoch): &(&NodeId, &Epoch)| {
+            let member = membership.members.get(id);
+            member.is_none_or(|member| member.epoch == **epoch && !member.status.is_active())
+        };
+        let current = self.members.iter().filter(is_current);
+        current.map(|(id, _)| *id).collect()
     }
 }
 
-/// What gossip says about a member that runs on a known instance.
+/// A member that runs on a known instance.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CloudMember {
     id: NodeId,
     epoch: Epoch,
     is_active: bool,
+    /// True if its host is stored, as those of the voters are.
+    is_voter: bool,
+    /// False if only the stored host names its instance.
+    is_announced: bool,
     instance: String,
     scope: Option<String>,
     /// The value of its [`ReservedTag::Terminated`].
@@ -80,32 +88,36 @@ pub struct CloudMember {
 }
 
 impl CloudMember {
-    /// Reads what a member announces about its instance.
-    pub fn of(member: &Member) -> Option<Self> {
-        let Host { instance, scope } = Host::of(member)?;
+    /// Returns the members whose instances are known from gossip, or from the stored `hosts` of the voters.
+    pub fn all(membership: &Membership, hosts: &VoterHosts) -> Vec<Self> {
+        let listed = &membership.members;
+        let forgotten = hosts.voters().filter(|id| !listed.contains_key(id));
+
+        let ids = listed.keys().copied().chain(forgotten);
+        ids.filter_map(|id| Self::of(id, membership, hosts))
+            .collect()
+    }
+
+    fn of(id: NodeId, membership: &Membership, hosts: &VoterHosts) -> Option<Self> {
+        let Host { instance, scope } = hosts.last_host(id, membership)?;
+        let member = membership.members.get(&id);
+        let tag = |tag: ReservedTag| tag.of(&member?.tags);
+
         Some(Self {
-            id: member.id,
-            epoch: member.epoch,
-            is_active: member.status.is_active(),
+            id,
+            epoch: member.map_or(Epoch(0), |member| member.epoch),
+            is_active: member.is_some_and(|member| member.status.is_active()),
+            is_voter: hosts.host_of(&id).is_some(),
+            is_announced: tag(ReservedTag::Instance).is_some(),
             instance,
             scope,
-            confirmations: ReservedTag::Terminated
-                .of(&member.tags)
-                .unwrap_or_default()
-                .to_owned(),
+            confirmations: tag(ReservedTag::Terminated).unwrap_or_default().to_owned(),
         })
     }
 
-    /// Describes a missing voter that gossip has forgotten, as after a restart of all agents.
-    pub fn of_forgotten_voter(id: NodeId, host: Host) -> Self {
-        Self {
-            id,
-            epoch: Epoch(0),
-            is_active: false,
-            instance: host.instance,
-            scope: host.scope,
-            confirmations: String::new(),
-        }
+    /// Returns true unless its agent runs and announces this instance.
+    fn needs_check(&self) -> bool {
+        !self.is_active || !self.is_announced
     }
 
     fn provider(&self) -> &str {
@@ -119,6 +131,18 @@ impl CloudMember {
     fn is_failing(&self) -> bool {
         self.confirmations.split(',').any(|it| it == FAILING_MARK)
     }
+}
+
+/// Returns true if any known instance may have to be checked.
+pub fn has_doubt(membership: &Membership, hosts: &VoterHosts) -> bool {
+    let down = membership
+        .members
+        .values()
+        .filter(|it| !it.status.is_active());
+    let ids = down.map(|member| member.id).chain(hosts.voters());
+
+    let mut known = ids.filter_map(|id| CloudMember::of(id, membership, hosts));
+    known.any(|member| member.needs_check())
 }
 
 /// Returns the members that are down, and whose instances are so surely gone that their data can be given up.
@@ -151,11 +175,11 @@ pub struct InstanceChecks {
     not_before: Option<Instant>,
     /// True if the last request about an instance that is still in doubt has failed.
     is_failing: bool,
-    /// True while a voter on the agents' own list is missing.
+    /// True while a voter is missing.
     pub is_urgent: bool,
 }
 
-/// An instance whose member is down, and that is not known to be gone.
+/// An instance that no live member announces, and that is not known to be gone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct PendingCheck {
     down_since: Instant,
@@ -231,7 +255,7 @@ impl InstanceChecks {
         for member in members {
             let is_confirmed =
                 confirmed.contains_key(&member.id) || self.gone.contains_key(&member.instance);
-            let is_in_doubt = !member.is_active && !is_confirmed;
+            let is_in_doubt = member.needs_check() && !is_confirmed;
             if is_in_doubt
                 && let Some(own) = own
                 && is_checker(own, member, members)
@@ -326,10 +350,15 @@ impl InstanceChecks {
 ///
 /// The live agents with its provider take turns: first those with its scope, and among equals the one that has run longest,
 /// and so has seen the most members. An isolated agent asks nothing, or a network outage would make every agent ask.
+/// A voter does not wait for its turn if the others may not know the instance.
 fn is_checker(me: &CloudMember, down: &CloudMember, members: &[CloudMember]) -> bool {
-    let live = || members.iter().filter(|member| member.is_active);
-    if me.provider() != down.provider() || live().nth(1).is_none() {
+    let live = || members.iter().filter(|member| !member.needs_check());
+    let is_isolated = members.iter().filter(|it| it.is_active).nth(1).is_none();
+    if me.needs_check() || me.provider() != down.provider() || is_isolated {
         return false;
+    }
+    if me.is_voter && !down.is_announced {
+        return true;
     }
 
     let turn = |agent: &CloudMember| (!agent.has_scope_of(down), agent.epoch, agent.id);
@@ -352,6 +381,8 @@ mod tests {
             id,
             epoch,
             is_active,
+            is_voter: false,
+            is_announced: true,
             instance: instance.to_owned(),
             scope: None,
             confirmations: String::new(),
@@ -392,6 +423,29 @@ mod tests {
             requests(&members[2..], 0, 35).is_empty(),
             "the agent is isolated"
         );
+    }
+
+    #[test]
+    fn every_voter_asks_about_an_instance_that_is_only_stored() {
+        let voter = |number, instance, is_active, is_announced| CloudMember {
+            is_voter: true,
+            is_announced,
+            ..member(number, instance, is_active)
+        };
+
+        for is_active in [false, true] {
+            let members = [
+                member(0, "aws:oldest", true),
+                member(1, "aws:client", true),
+                voter(2, "aws:a", true, true),
+                voter(3, "aws:b", true, true),
+                voter(4, "aws:stored", is_active, false),
+            ];
+
+            let asked = [0, 1, 2, 3, 4].map(|me| requests(&members, me, 1).len());
+
+            assert_eq!(asked, [1, 0, 1, 1, 0]);
+        }
     }
 
     #[test]

@@ -143,3 +143,76 @@ def test_moved_volume_resumes(group, record_property):
     eventually(lambda: len(group.inquiries(new)) > 0)
     consistently(lambda: group.voters(hosts[0]) == voters, EARLY)
     assert group.cluster.repairs("") == 0
+
+
+def test_termination_during_a_restart_of_all_hosts_is_confirmed(group):
+    *survivors, old = hosts = group.bootstrap()
+    eventually(lambda: all(stores_instance(group, host, old) for host in survivors))
+    for host in hosts:
+        host.stop()
+    group.terminate(old)
+
+    # This agent has run longest, and so has the first turn to ask, but has never met the voters.
+    new = group.start(group.launch_successor(old))
+    eventually(lambda: states(new))
+    for host in survivors:
+        group.start(host)
+
+    group.cluster.wait_for_voters()
+    assert group.cluster.repairs("instance_terminated") == 1
+    eventually(lambda: not any(stores_instance(group, host, old) for host in survivors))
+
+
+def test_agent_that_restarts_while_unlisted_keeps_its_instance(group):
+    survivor, _, old = group.bootstrap()
+    old.stop("agent")
+    unlist(group, old)
+    group.start(old)
+    wait_until_alive_without_instance(survivor, old)
+
+    old.stop()
+    group.terminate(old)
+    group.start(group.launch_successor(old))
+
+    group.cluster.wait_for_voters()
+    assert group.cluster.repairs("instance_terminated") == 1
+
+
+def test_voter_that_moves_to_an_unlisted_instance_does_not_stand_for_the_old_one(group):
+    *survivors, old = group.bootstrap()
+    voters = group.voters(survivors[0])
+    old.destroy()
+    new = group.launch_successor(old)
+    unlist(group, new)
+    for folder in ("var/lib/chronik-agent", "var/lib/etcd"):
+        (old.dir / folder).rename(new.dir / folder)
+    group.start(new)
+    voters[new.ip] = voters.pop(old.ip)
+    eventually(lambda: group.voters(survivors[0]) == voters)
+    wait_until_alive_without_instance(survivors[0], new)
+
+    group.terminate(old)
+    eventually(lambda: not any(stores_instance(group, host, old) for host in survivors))
+
+    new.destroy()
+    group.start(group.launch_successor(new))
+    consistently(lambda: group.voters(survivors[0]) == voters, EARLY)
+
+
+def stores_instance(group, host, voter):
+    return group.instance_ids[voter] in host.path("/var/lib/chronik-agent/voter-hosts.json").read_text()
+
+
+def unlist(group, host):
+    """Takes an instance out of the agents' listings, as the state `shutting-down` does."""
+    group.ec2.delete_tags(Resources=[group.instance_ids[host]], Tags=[{"Key": "chronik"}])
+
+
+def wait_until_alive_without_instance(observer, host):
+    node = eventually(lambda: host.api("/v1/self")["id"])
+
+    def check():
+        (member,) = (it for it in observer.api("/v1/members")["members"] if it["id"] == node)
+        assert member["status"] == "alive" and "chronik.instance" not in member["tags"], member
+
+    eventually(check)

@@ -6,7 +6,7 @@ use crate::{
     bootstrap::{Attestation, Bootstrap},
     membership::{Member, Membership, ReservedTag},
     node::NodeId,
-    succession::{Consequence, Departure},
+    succession::{Consequence, Departure, VoterHosts},
 };
 
 /// What is known about the host of a voter whose data is now on this one.
@@ -14,7 +14,7 @@ use crate::{
 pub struct FormerHost {
     /// The evidence that the host is gone, if there is any.
     pub departure: Option<Departure>,
-    /// True if its agent has named a cloud instance.
+    /// True if its agent names a cloud instance in gossip.
     pub is_in_cloud: bool,
     /// True if this host has the voter's endpoints.
     pub has_same_endpoints: bool,
@@ -40,17 +40,25 @@ impl FormerHost {
         is_gone && !may_run_under_new_agent
     }
 
-    fn of(former: NodeId, has_same_endpoints: bool, me: NodeId, membership: &Membership) -> Self {
+    fn of(
+        former: NodeId,
+        has_same_endpoints: bool,
+        me: NodeId,
+        hosts: &VoterHosts,
+        membership: &Membership,
+    ) -> Self {
         let member = membership.members.get(&former);
-        let instance = member.and_then(instance_of);
+        let host = hosts.last_host(former, membership);
+        let instance = host.as_ref().map(|host| host.instance.as_str());
         let may_have_server = membership.active_servers().any(|agent| {
             let is_there = instance.is_some() && instance_of(agent) == instance;
             is_there && agent.id != me && agent.bootstrap.attestation != Attestation::Empty
         });
 
         Self {
-            departure: member.and_then(|member| Departure::of(member, membership)),
-            is_in_cloud: instance.is_some(),
+            departure: Departure::in_gossip(former, host.as_ref(), membership),
+            // A stored host has no address, without which a new agent on that very instance would wait forever.
+            is_in_cloud: member.and_then(instance_of).is_some(),
             has_same_endpoints,
             may_have_server,
         }
@@ -61,12 +69,13 @@ impl FormerHost {
 pub(super) fn stopped_agents(
     bootstrap: &Bootstrap,
     me: NodeId,
+    hosts: &VoterHosts,
     membership: &Membership,
 ) -> BTreeSet<NodeId> {
     bootstrap
         .former_agents()
         .into_iter()
-        .filter(|(id, is_here)| FormerHost::of(*id, *is_here, me, membership).has_stopped())
+        .filter(|(id, is_here)| FormerHost::of(*id, *is_here, me, hosts, membership).has_stopped())
         .map(|(id, _)| id)
         .collect()
 }

@@ -3,6 +3,7 @@
 mod cluster;
 mod seats;
 mod trust;
+mod voter_hosts;
 
 use std::time::Duration;
 

@@ -437,8 +437,9 @@ impl Machine {
 
     /// Recomputes the bootstrap status and the quorum for API readers, and tells gossip who the voters are.
     pub(super) fn refresh(&mut self, now: Instant) {
-        let stopped =
-            former_host::stopped_agents(&self.bootstrap, self.gossip.me().id, &self.membership);
+        let me = self.gossip.me().id;
+        let hosts = self.voters.succession.hosts();
+        let stopped = former_host::stopped_agents(&self.bootstrap, me, hosts, &self.membership);
         if self.bootstrap.set_stopped_agents(stopped, now) {
             self.refresh_tracker.mark_outdated();
         }

@@ -57,6 +57,8 @@ impl<'a> Surroundings<'a> {
             has_key: self.has_key,
             has_server_changed_list: server_voters
                 .is_some_and(|voters| !succession.has_voters(voters)),
+            server_voters: server_voters
+                .map(|voters| voters.iter().filter_map(|voter| voter.id).collect()),
             is_listed_by_server,
             may_change: !is_in_doubt && !is_listed_by_server,
             has_had_server: self.bootstrap.has_had_server(),

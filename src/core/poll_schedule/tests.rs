@@ -555,3 +555,15 @@ fn unlisted_server_hurries_less_with_time_and_in_a_large_fleet() {
     let wait = agent.poll(EC2, LISTED, &servers([ME, PEER]));
     assert_eq!(wait, (agent.now - began) / 4);
 }
+
+#[test]
+fn server_hurries_while_an_ended_instance_is_listed_at_its_address() {
+    let pair = servers([ME, PEER]);
+    let mut agent = Agent::new(ME);
+    assert!(agent.poll(EC2, LISTED, &pair) >= EC2.floor);
+
+    agent.schedule.handle_outdated_instance();
+
+    assert!(agent.update_view(&pair) < 3 * SECOND);
+    assert!(agent.poll(EC2, LISTED, &pair) >= EC2.floor);
+}

@@ -50,7 +50,7 @@ pub enum Consequence {
 }
 
 /// The values of an agent's [`ReservedTag::Instance`] and [`ReservedTag::Scope`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Encode, Decode)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Encode, Decode)]
 pub struct Host {
     #[n(0)]
     pub instance: String,
@@ -64,6 +64,22 @@ impl Host {
             instance: ReservedTag::Instance.of(&member.tags)?.to_owned(),
             scope: ReservedTag::Scope.of(&member.tags).map(str::to_owned),
         })
+    }
+
+    /// Returns the host to store for a voter, given the cloud's `evidence` about instances.
+    ///
+    /// An agent announces none while the cloud does not list it, as on an instance that is shutting down, so the stored
+    /// one stays. If that is terminated while the agent is alive, however, the agent has moved, and its next outage
+    /// must not pass for a termination.
+    pub fn to_store(
+        announced: Option<Self>,
+        stored: Option<Self>,
+        is_alive: bool,
+        evidence: impl Fn(&str) -> Option<Departure>,
+    ) -> Option<Self> {
+        let host = announced.or(stored)?;
+        let has_moved = is_alive && evidence(&host.instance) == Some(Departure::Terminated);
+        (!has_moved).then_some(host)
     }
 }
 
@@ -81,13 +97,9 @@ impl Departure {
         permitted.contains(&consequence)
     }
 
-    /// Returns the strongest evidence that gossip has about `member`, or `None` while its agent is up.
-    pub fn of(member: &Member, membership: &Membership) -> Option<Self> {
-        Self::in_gossip(member.id, Host::of(member).as_ref(), membership)
-    }
-
-    /// The same for a node that gossip may have forgotten. `host` is where it ran, if that is known.
-    pub(super) fn in_gossip(
+    /// Returns the strongest evidence that gossip has about the node `id`, or `None` while its agent is up. `host` is
+    /// where it last ran, if that is known.
+    pub(crate) fn in_gossip(
         id: NodeId,
         host: Option<&Host>,
         membership: &Membership,
@@ -97,14 +109,19 @@ impl Departure {
             return None;
         }
 
-        let tags = membership
-            .active()
-            .filter_map(|other| ReservedTag::Terminated.of(&other.tags));
-        let from_cloud = host.and_then(|host| Self::confirmed(&host.instance, tags));
+        let from_cloud = host.and_then(|host| Self::of_instance(&host.instance, membership));
         let from_agents = membership
             .active()
             .filter_map(|agent| Self::shown_by(agent, member, host));
         from_agents.chain(from_cloud).min()
+    }
+
+    /// Returns what the live members have learned from the cloud about `instance`.
+    pub fn of_instance(instance: &str, membership: &Membership) -> Option<Self> {
+        let tags = membership
+            .active()
+            .filter_map(|other| ReservedTag::Terminated.of(&other.tags));
+        Self::confirmed(instance, tags)
     }
 
     /// Returns what the values of [`ReservedTag::Terminated`] in `tags` say about `instance`.

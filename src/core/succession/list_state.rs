@@ -8,11 +8,12 @@ use std::{
 use super::{
     copies::{Copies, Going, Holder, Incomplete, MustStay},
     data_problem::DataProblem,
-    evidence::{Departure, Host},
+    evidence::Departure,
     identity::RefusalKind,
     notes::{Notes, Obstacle},
     peers::Peer,
     recheck::{Rechecked, has_answered},
+    voter_hosts::VoterHosts,
 };
 use crate::{bootstrap::Cluster, membership::Membership, node::NodeId};
 
@@ -59,8 +60,6 @@ pub struct ListState {
     pub going: Option<(Going, Result<(), MustStay>)>,
     /// The hosts for whose data a vacant seat is reserved.
     pub awaited_heirs: Vec<NodeId>,
-    /// The instances of the missing voters, which gossip may have forgotten.
-    pub missing_instances: BTreeMap<NodeId, Host>,
 }
 
 impl ListState {
@@ -106,7 +105,12 @@ impl ListState {
     }
 
     /// Adds what the live members announce about the missing voters of `cluster`.
-    pub(crate) fn add_announcements(&mut self, cluster: &Cluster, membership: &Membership) {
+    pub(crate) fn add_announcements(
+        &mut self,
+        cluster: &Cluster,
+        hosts: &VoterHosts,
+        membership: &Membership,
+    ) {
         let mut missing = Vec::new();
         for id in cluster.voters.iter().filter_map(|voter| voter.id) {
             let member = membership.members.get(&id);
@@ -115,8 +119,7 @@ impl ListState {
             }
             missing.push(id);
 
-            let stored = self.missing_instances.get(&id).cloned();
-            let host = member.and_then(Host::of).or(stored);
+            let host = hosts.last_host(id, membership);
             if let Some(departure) = Departure::in_gossip(id, host.as_ref(), membership) {
                 self.gone.insert(id, departure);
             }

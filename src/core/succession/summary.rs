@@ -41,11 +41,6 @@ impl Succession {
             if policy.may_have_last_copy(&voter) {
                 state.last_copies.insert(voter);
             }
-            if let Some(host) = self.hosts.host_of(&voter)
-                && !policy.is_live(&voter)
-            {
-                state.missing_instances.insert(voter, host.clone());
-            }
         }
         for member in view.membership.active() {
             let announced = announcement::list_of(member, view.cluster.id);

@@ -1,12 +1,20 @@
-//! Remembers where each current voter runs, so that its termination can be confirmed by agents that never met it.
+//! Remembers where each current voter runs, so that its termination can be confirmed although gossip does not name its
+//! instance: after a restart of all agents, or after its own while the cloud no longer listed it.
 
 use std::collections::BTreeMap;
 
 use minicbor::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-use super::{evidence::Host, notes::Notes, voter_list::Voters};
-use crate::{membership::Membership, node::NodeId};
+use super::{
+    evidence::{Departure, Host},
+    notes::Notes,
+    voter_list::Voters,
+};
+use crate::{
+    membership::{MemberStatus, Membership},
+    node::NodeId,
+};
 
 /// Stands in for the instance of a host that was too new to be listed. Release 0.7.0 takes it for one that may return.
 const NOT_YET_LISTED: &str = "not-yet-listed";
@@ -27,14 +35,19 @@ impl VoterHosts {
                 continue;
             };
 
-            if let Some(host) = Host::of(member) {
+            let is_alive = member.status == MemberStatus::Alive;
+            let stored = self.host_of(id).cloned();
+            let evidence = |instance: &str| Departure::of_instance(instance, membership);
+
+            if let Some(host) = Host::to_store(Host::of(member), stored, is_alive, evidence) {
                 self.0.insert(*id, host);
             } else if Notes::of(member).awaits_listing {
-                self.0.entry(*id).or_insert_with(|| Host {
+                let unlisted = Host {
                     instance: NOT_YET_LISTED.to_owned(),
                     scope: None,
-                });
-            } else if member.status.is_active() && self.instance_of(id).is_none() {
+                };
+                self.0.insert(*id, unlisted);
+            } else if member.status.is_active() {
                 self.0.remove(id);
             }
         }
@@ -49,7 +62,28 @@ impl VoterHosts {
         }
     }
 
-    pub(super) fn host_of(&self, voter: &NodeId) -> Option<&Host> {
+    /// Returns the host that the node announces, or else the one on which it last ran as a voter.
+    pub fn last_host(&self, id: NodeId, membership: &Membership) -> Option<Host> {
+        let announced = membership.members.get(&id).and_then(Host::of);
+        announced.or_else(|| self.host_of(&id).cloned())
+    }
+
+    /// Returns the voters whose hosts are known.
+    pub fn voters(&self) -> impl Iterator<Item = NodeId> {
+        let ids = self.0.keys().copied();
+        ids.filter(|id| self.host_of(id).is_some())
+    }
+
+    /// Returns true if such a voter is down.
+    pub fn has_missing_voter(&self, membership: &Membership) -> bool {
+        self.voters().any(|id| {
+            let member = membership.members.get(&id);
+            member.is_none_or(|member| !member.status.is_active())
+        })
+    }
+
+    /// Returns the stored host of `voter`.
+    pub fn host_of(&self, voter: &NodeId) -> Option<&Host> {
         let host = self.0.get(voter)?;
         (host.instance != NOT_YET_LISTED).then_some(host)
     }

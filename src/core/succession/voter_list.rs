@@ -17,7 +17,18 @@ pub(super) const INDEX_LEAP: u64 = 1 << 24;
 ///
 /// Two lists share an index only if an incomplete inventory let both sides of a partition restart. The voters break that tie.
 #[derive(
-    Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode,
+    Debug,
+    Clone,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    Encode,
+    Decode,
 )]
 pub(super) struct VoterList {
     #[n(0)]

@@ -177,7 +177,6 @@ impl LoopHooks {
         self.maintenance.sync(machine, &state.turns, now);
         let cloud = state.cloud.get();
         let terminated = cloud.terminations.current(machine.membership());
-        let terminated = terminated.map(|member| member.id).collect();
         state
             .repair
             .observe_absent(machine, &mut self.majority, terminated, now);
@@ -240,11 +239,7 @@ impl LoopHooks {
 
         // A member whose instance the cloud confirms as terminated is dropped from the member list without waiting for
         // `--reap-failed`. `reap` keeps a voter, and a member that may have voted in an unfinished bootstrap.
-        let terminated: Vec<_> = terminations
-            .current(machine.membership())
-            .map(|member| member.id)
-            .collect();
-        for id in terminated {
+        for id in terminations.current(machine.membership()) {
             machine.reap(id, now);
         }
     }

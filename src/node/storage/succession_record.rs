@@ -1,8 +1,9 @@
-//! Stores the voters that the agents have agreed on in a cluster without a server, and this node's vote on the next list.
+//! Stores the voters' hosts and, in a cluster without a server, the voters that the agents have agreed on and this node's
+//! vote on the next list.
 
 use std::{io, panic::resume_unwind, path::Path, thread};
 
-use chronik_core::succession::{SuccessionRecord, VoterHosts};
+use chronik_core::succession::{ListRecord, SuccessionRecord, VoterHosts};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -19,7 +20,7 @@ struct Stored {
     /// `None` for version 1, whose seats have no contents.
     seats_version: Option<u32>,
     #[serde(flatten)]
-    record: SuccessionRecord,
+    record: ListRecord,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -28,9 +29,15 @@ struct StoredHosts {
     hosts: VoterHosts,
 }
 
-/// Reads the record, or returns `None` if there is none. An error from the operating system is reported as an I/O
-/// error, and any other as damage to the file.
-pub(crate) fn load(state_dir: &Path) -> Result<Option<SuccessionRecord>, StateError> {
+/// Reads the record. An error from the operating system is reported as an I/O error, and any other as damage to the file.
+pub(crate) fn load(state_dir: &Path) -> Result<SuccessionRecord, StateError> {
+    Ok(SuccessionRecord {
+        list: load_list(state_dir)?,
+        hosts: load_hosts(state_dir),
+    })
+}
+
+fn load_list(state_dir: &Path) -> Result<Option<ListRecord>, StateError> {
     let path = SUCCESSION.path(state_dir);
     match SUCCESSION.read::<Stored>(state_dir) {
         Ok(None) => Ok(None),
@@ -44,10 +51,7 @@ pub(crate) fn load(state_dir: &Path) -> Result<Option<SuccessionRecord>, StateEr
                 "its seats have version {version}: use the release that wrote them"
             )),
         }),
-        Ok(Some(Stored { mut record, .. })) => {
-            record.hosts = load_hosts(state_dir);
-            Ok(Some(record))
-        }
+        Ok(Some(Stored { record, .. })) => Ok(Some(record)),
         Err(error) if error.raw_os_error().is_some() => Err(StateError::Io {
             path,
             action: "read it",
@@ -70,21 +74,24 @@ fn load_hosts(state_dir: &Path) -> VoterHosts {
 
 /// Removes the record of a node that has been reset.
 pub(crate) fn remove(state_dir: &Path) -> Result<(), StateError> {
-    let path = SUCCESSION.path(state_dir);
-    SUCCESSION
-        .remove(state_dir)
-        .map_err(|error| StateError::Io {
-            path,
+    for file in [SUCCESSION, VOTER_HOSTS] {
+        file.remove(state_dir).map_err(|error| StateError::Io {
+            path: file.path(state_dir),
             action: "remove it",
             error,
-        })
+        })?;
+    }
+    Ok(())
 }
 
 /// Writes both files at once, because a handover waits for each sync. Either may be older than the other after a crash.
 pub(crate) fn save(state_dir: &Path, record: SuccessionRecord) -> io::Result<()> {
     let hosts = StoredHosts {
         version: VOTER_HOSTS.version(),
-        hosts: record.hosts.clone(),
+        hosts: record.hosts,
+    };
+    let Some(record) = record.list else {
+        return VOTER_HOSTS.write(state_dir, &hosts);
     };
     let stored = Stored {
         version: SUCCESSION.version(),
@@ -107,22 +114,24 @@ pub(crate) fn save(state_dir: &Path, record: SuccessionRecord) -> io::Result<()>
 mod tests {
     use super::*;
 
-    /// The voters' hosts have a file of their own, but are saved as part of a succession record, so the test needs both
-    /// fixtures.
+    /// With a driver, there is no list beside them.
     #[test]
     fn hosts_of_version_1_are_read_and_written_unchanged() {
         let golden =
             Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/golden/state/auxiliary-files");
         let golden_hosts = golden.join("voter-hosts-1");
-        let mut record = load(&golden.join("succession-1")).unwrap().unwrap();
-        record.hosts = load_hosts(&golden_hosts);
+        let text_in = |dir: &Path| std::fs::read_to_string(VOTER_HOSTS.path(dir)).unwrap();
 
-        let dir = tempfile::tempdir().unwrap();
-        save(dir.path(), record.clone()).unwrap();
+        for list in [None, load_list(&golden.join("succession-1")).unwrap()] {
+            let hosts = load_hosts(&golden_hosts);
+            let record = SuccessionRecord { list, hosts };
 
-        let text_in = |dir| std::fs::read_to_string(VOTER_HOSTS.path(dir)).unwrap();
-        assert_eq!(text_in(dir.path()), text_in(&golden_hosts).trim_end());
-        assert_eq!(load(dir.path()).unwrap(), Some(record));
+            let dir = tempfile::tempdir().unwrap();
+            save(dir.path(), record.clone()).unwrap();
+
+            assert_eq!(text_in(dir.path()), text_in(&golden_hosts).trim_end());
+            assert_eq!(load(dir.path()).unwrap(), record);
+        }
     }
 
     #[test]
@@ -173,7 +182,7 @@ mod tests {
     fn rewritten(golden: &str) -> String {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(SUCCESSION.path(dir.path()), golden).unwrap();
-        let record = load(dir.path()).unwrap().unwrap();
+        let record = load(dir.path()).unwrap();
 
         let empty_dir = tempfile::tempdir().unwrap();
         save(empty_dir.path(), record).unwrap();
@@ -185,13 +194,13 @@ mod tests {
     fn damaged_file_is_an_error_until_it_is_saved_again() {
         let golden = Path::new(env!("CARGO_MANIFEST_DIR"))
             .join("../../tests/golden/state/auxiliary-files/succession-1");
-        let valid_record = load(&golden).unwrap().unwrap();
+        let valid_record = load(&golden).unwrap();
         let dir = tempfile::tempdir().unwrap();
 
         std::fs::write(SUCCESSION.path(dir.path()), "{").unwrap();
         assert!(matches!(load(dir.path()), Err(StateError::Damaged { .. })));
 
         save(dir.path(), valid_record.clone()).unwrap();
-        assert_eq!(load(dir.path()).unwrap(), Some(valid_record));
+        assert_eq!(load(dir.path()).unwrap(), valid_record);
     }
 }

@@ -2,7 +2,10 @@
 //! and its volume may move to a second instance. The checker and an observer each have their own, possibly outdated, view
 //! of it. Every interleaving is explored.
 //!
-//! A member counts as terminated only if its instance is, and never while the observer sees it run.
+//! The node may run without announcing its instance, and the observer may restart with nothing but the stored one.
+//!
+//! A member counts as terminated only if its instance is, never while the observer sees it run, and never on account of an
+//! instance that the observer has seen it outlive.
 
 use super::{
     tests::{member, start},
@@ -28,6 +31,10 @@ enum Mutant {
     IgnoresGossip,
     /// A node with another scope counts as one with the checker's.
     IgnoresScope,
+    /// The stored instance stays although the node is alive after its termination.
+    KeepsOutlivedInstance,
+    /// An agent that announces no instance erases the stored one.
+    StoresNothing,
 }
 
 /// An agent's view of the node: the instance that it last published, and whether it is alive.
@@ -41,7 +48,12 @@ struct State {
     /// The instance that has the node's volume.
     host: usize,
     checker_view: View,
-    observer_view: View,
+    /// The observer's view has no instance after its own restart, or if the node announces none.
+    observer_view: (Option<usize>, bool),
+    /// The instance that the observer has stored.
+    stored: Option<Host>,
+    /// True once the observer has seen the node alive on the second instance, and the first one confirmed.
+    has_outlived_first: bool,
     checks: InstanceChecks,
     /// The checker's tag as the observer last saw it.
     heard: String,
@@ -49,6 +61,13 @@ struct State {
 
 fn name(instance: usize) -> String {
     format!("aws:i-{instance}")
+}
+
+fn host(instance: usize) -> Host {
+    Host {
+        instance: name(instance),
+        scope: None,
+    }
 }
 
 fn members((instance, is_active): View, confirmations: &str) -> [CloudMember; 3] {
@@ -69,6 +88,7 @@ impl State {
         let mut step = |change: &dyn Fn(&mut Self)| {
             let mut state = self.clone();
             change(&mut state);
+            state.store(mutant);
             next.push(state);
         };
         let machine = self.machines[self.host];
@@ -82,9 +102,11 @@ impl State {
         // A partition can make the node look failed at any time.
         step(&|state| state.checker_view.1 = false);
         step(&|state| state.observer_view.1 = false);
+        step(&|state| state.observer_view = (None, false));
         if machine == Machine::Running {
+            step(&|state| state.observer_view = (None, true));
             step(&|state| state.checker_view = (state.host, true));
-            step(&|state| state.observer_view = (state.host, true));
+            step(&|state| state.observer_view = (Some(state.host), true));
         }
         step(&|state| state.heard = state.checks.confirmations().unwrap_or_default());
         for response in self.responses(mutant) {
@@ -100,6 +122,26 @@ impl State {
             });
         }
         next
+    }
+
+    /// Does what the observer does after each change.
+    fn store(&mut self, mutant: Option<Mutant>) {
+        let (announced, is_alive) = self.observer_view;
+        let evidence = |instance: &str| Departure::confirmed(instance, [&*self.heard].into_iter());
+        let is_first_confirmed = evidence(&name(0)) == Some(Departure::Terminated);
+        self.has_outlived_first |= is_alive && announced != Some(0) && is_first_confirmed;
+
+        if is_alive && mutant == Some(Mutant::StoresNothing) {
+            self.stored = None;
+        }
+        let is_alive = is_alive && mutant != Some(Mutant::KeepsOutlivedInstance);
+        self.stored = Host::to_store(announced.map(host), self.stored.take(), is_alive, evidence);
+    }
+
+    /// Returns the instance on which the observer takes the node to have last run.
+    fn last_instance(&self) -> Option<usize> {
+        let stored = (0..2).find(|instance| self.stored == Some(host(*instance)));
+        self.observer_view.0.or(stored)
     }
 
     /// Returns what the cloud can answer: an error, nothing, or the truth about both instances.
@@ -132,7 +174,10 @@ impl State {
     }
 
     fn counts_as_terminated(&self, mutant: Option<Mutant>) -> bool {
-        let (instance, is_active) = self.observer_view;
+        let Some(instance) = self.last_instance() else {
+            return false;
+        };
+        let (_, is_active) = self.observer_view;
         let instance = if mutant == Some(Mutant::FollowsTheVolume) {
             0
         } else {
@@ -143,14 +188,16 @@ impl State {
     }
 }
 
-/// Returns the number of reachable states in which the node counts as terminated, or the first such state that is wrong.
+/// Returns the number of reachable states in which the node counts as terminated, or the first state that is wrong.
 fn check(mutant: Option<Mutant>) -> Result<usize, Box<State>> {
     let first = State {
         machines: [Machine::Running, Machine::Stopped],
         is_in_scope: true,
         host: 0,
         checker_view: (0, true),
-        observer_view: (0, true),
+        observer_view: (Some(0), true),
+        stored: Some(host(0)),
+        has_outlived_first: false,
         checks: InstanceChecks::default(),
         heard: String::new(),
     };
@@ -166,9 +213,19 @@ fn check(mutant: Option<Mutant>) -> Result<usize, Box<State>> {
         if !seen.insert(state.clone()) {
             continue;
         }
+        // Only a termination may make the observer forget where the node has run.
+        let Some(instance) = state.last_instance() else {
+            if !state.machines.contains(&Machine::Terminated) {
+                return Err(Box::new(state));
+            }
+            pending.extend(state.successors(mutant, now));
+            continue;
+        };
+
         if state.counts_as_terminated(mutant) {
-            let (instance, is_active) = state.observer_view;
-            if is_active || state.machines[instance] != Machine::Terminated {
+            let (_, is_active) = state.observer_view;
+            let is_outlived = instance == 0 && state.has_outlived_first;
+            if is_active || is_outlived || state.machines[instance] != Machine::Terminated {
                 return Err(Box::new(state));
             }
             confirmed += 1;
@@ -188,13 +245,18 @@ fn only_a_member_that_is_down_on_a_terminated_instance_counts() {
 
 #[test]
 fn each_mutant_is_caught() {
-    use Mutant::{FollowsTheVolume, IgnoresGossip, IgnoresScope, OmissionIsGone, StoppedIsGone};
+    use Mutant::{
+        FollowsTheVolume, IgnoresGossip, IgnoresScope, KeepsOutlivedInstance, OmissionIsGone,
+        StoppedIsGone, StoresNothing,
+    };
     for mutant in [
         OmissionIsGone,
         StoppedIsGone,
         FollowsTheVolume,
         IgnoresGossip,
         IgnoresScope,
+        KeepsOutlivedInstance,
+        StoresNothing,
     ] {
         assert!(check(Some(mutant)).is_err(), "{mutant:?}");
     }

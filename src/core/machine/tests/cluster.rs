@@ -165,6 +165,16 @@ impl Agents {
         self.note(format!("the providers list {hosts:?}"));
     }
 
+    pub(super) fn announce(&mut self, agent: u8, tag: ReservedTag, value: Option<&str>) {
+        let now = self.now;
+        self.machine(agent).set_tag(tag, value, now);
+        self.settle(format!("{agent} announces {value:?}"));
+    }
+
+    pub(super) fn roster(&self, agent: u8) -> &Roster {
+        self.running[&agent].roster()
+    }
+
     pub(super) fn wait(&mut self) {
         self.settle("wait".to_owned());
     }

@@ -271,6 +271,7 @@ impl Publisher {
             || self.latest.quorum.index != machine.quorum().index
             || published.going != list.going
             || published.rechecked != list.rechecked
+            || self.latest.roster.hosts != machine.roster().hosts
     }
 
     /// Publishes the agent's state and logs what has changed since the last time. `leave_by` is the leave deadline, if

@@ -43,7 +43,7 @@ impl SuccessionStore {
 
         let state_dir = match succession_record::load(&config.state_dir) {
             Ok(stored) => {
-                machine.start_succession(participation, stored, seed, now);
+                machine.start_succession(participation, Some(stored), seed, now);
                 Some(config.state_dir.clone())
             }
             Err(error) => {
@@ -103,7 +103,7 @@ impl SuccessionStore {
                 if self.retry_at.is_none() {
                     tracing::error!(
                         %error,
-                        "cannot store the voters, so this agent cannot vote on replacing one: \
+                        "cannot store the voters, so this agent may be unable to replace one: \
                          make the state directory writable"
                     );
                 }

@@ -3,11 +3,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use chronik_core::{
-    membership::Member,
-    node::NodeId,
-    succession::{Departure, Host},
-};
+use chronik_core::{membership::Membership, succession::Departure};
 use chronik_os::clock::now;
 use chronik_providers::InstanceState;
 use chronik_rules::termination::{self, CloudMember, InstanceChecks, Terminations};
@@ -37,11 +33,31 @@ struct OwnInstance {
 #[derive(Default)]
 struct OwnInstanceTracker {
     own: Option<OwnInstance>,
+    /// The last terminated instance that was taken for this host's. A listing may outlast its confirmation.
+    disowned: Option<String>,
     /// Whether each spec can confirm terminations, so that its provider is not created again after every poll.
     is_supported: BTreeMap<String, bool>,
 }
 
 impl OwnInstanceTracker {
+    /// Returns true if this agent, which evidently runs, names an instance that is confirmed to be terminated.
+    fn is_refuted(&self, membership: &Membership) -> bool {
+        self.own.as_ref().is_some_and(|own| {
+            Departure::of_instance(&own.instance, membership) == Some(Departure::Terminated)
+        })
+    }
+
+    /// Gives up such an instance, which can only be the last owner of this host's address.
+    fn disown_if_refuted(&mut self, membership: &Membership) {
+        if self.is_refuted(membership) {
+            self.disowned = self.own.take().map(|own| own.instance);
+            tracing::info!(
+                instance = self.disowned,
+                "the instance that was listed at this host's address has ended; waiting until this one is listed"
+            );
+        }
+    }
+
     /// Takes the instance from the latest listing that has this host, because an earlier one may still have shown the
     /// address's last owner. A host that is no longer listed keeps its instance while that provider is configured.
     async fn update(&mut self, config: &Config, snapshot: &Snapshot) {
@@ -63,6 +79,9 @@ impl OwnInstanceTracker {
             };
             if self.own.as_ref().is_some_and(|it| it.instance == instance) {
                 return;
+            }
+            if self.disowned.as_ref() == Some(&instance) {
+                continue;
             }
 
             let is_supported = self
@@ -114,11 +133,12 @@ pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) -> ! {
             let config = configuration.now().config.clone();
             tracker.update(&config, &snapshot).await;
         }
+        tracker.disown_if_refuted(&snapshot.membership);
         let own = tracker.own.as_ref();
 
-        let missing_voters = handle.roster().list.missing_instances;
-        checks.is_urgent = !missing_voters.is_empty();
-        let members = cloud_members(&snapshot, missing_voters);
+        let hosts = &snapshot.roster.hosts;
+        checks.is_urgent = hosts.has_missing_voter(&snapshot.membership);
+        let members = CloudMember::all(&snapshot.membership, hosts);
         let due = checks.due(&members, snapshot.about.id, now());
         // The waits below must not keep an old snapshot in memory.
         drop(snapshot);
@@ -168,30 +188,15 @@ pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) -> ! {
             tokio::time::sleep(INTERVAL).await;
         }
 
-        // With nothing to check or to expire, wait for a new discovery result or a member that is down.
-        let is_in_doubt =
-            |member: &Member| !member.status.is_active() && CloudMember::of(member).is_some();
+        // With nothing to check or to expire, wait for a new discovery result or an instance in doubt.
         let has_work = |snapshot: &Snapshot| {
             snapshot.discovery.index != discovery_index
-                || snapshot.membership.members.values().any(is_in_doubt)
-                || !handle.roster().list.missing_instances.is_empty()
+                || termination::has_doubt(&snapshot.membership, &snapshot.roster.hosts)
+                || tracker.is_refuted(&snapshot.membership)
         };
         // The wait fails only once the agent has stopped, which leaves nothing to do.
         if checks.is_idle() && handle.wait_for(has_work).await.is_err() {
             std::future::pending::<!>().await;
         }
     }
-}
-
-/// Returns the members whose instances are known from gossip, or from the stored hosts of the `missing_voters`.
-fn cloud_members(snapshot: &Snapshot, missing_voters: BTreeMap<NodeId, Host>) -> Vec<CloudMember> {
-    let listed = &snapshot.membership.members;
-    let mut members: Vec<_> = listed.values().filter_map(CloudMember::of).collect();
-
-    for (id, host) in missing_voters {
-        if listed.get(&id).and_then(CloudMember::of).is_none() {
-            members.push(CloudMember::of_forgotten_voter(id, host));
-        }
-    }
-    members
 }

@@ -214,11 +214,11 @@ impl Cloud {
         }
 
         let machine = self.cluster.world.machine(host);
-        let members = machine.membership().members.values();
-        let members: Vec<_> = members.filter_map(CloudMember::of).collect();
+        let hosts = &machine.roster().hosts;
+        let members = CloudMember::all(machine.membership(), hosts);
 
         let mut checks = self.checks.remove(&host).unwrap_or_default();
-        checks.is_urgent = !machine.roster().list.missing_instances.is_empty();
+        checks.is_urgent = hosts.has_missing_voter(machine.membership());
         let due = checks.due(&members, self.cluster.world.id(host), now);
         if !due.is_empty() {
             let answers = due

@@ -436,9 +436,7 @@ impl ChangeApplier {
             .cloud
             .get()
             .terminations
-            .current(&snapshot.membership)
-            .map(|termination| termination.id)
-            .collect();
+            .current(&snapshot.membership);
         let unhealthy = operator.cloud.get().unhealthy.clone();
 
         // The planner runs only on a successful poll.
