@@ -122,6 +122,8 @@ codes! {
         "Give each host its own `--advertise`, and restart its agent";
     HandlerFailing = "handler_failing", "The last run of an event handler has failed",
         "Correct the handler; its error is in the agent's log";
+    HookHeld = "hook_held", "A lifecycle hook holds this instance, because the agents would not replace a terminated server",
+        "Remove the reported obstacle, or [replace the server by hand](../how-to/autoscaling.md#when-no-replacement-would-follow)";
     HostDraining = "host_draining", "Some hosts are draining, so clients are not sent there",
         "None; `drain --cancel` puts a host back in service";
     HostExpectsCluster = "host_expects_cluster", "Most hosts use only discovery, but some wait for a cluster, so `/v1/servers` and `servers-changed` have no list",

@@ -79,6 +79,7 @@ mod policy;
 mod policy_input;
 mod policy_output;
 mod repair;
+mod replacement_outlook;
 mod request_planner;
 mod safeguards;
 mod schedule;
@@ -113,6 +114,7 @@ pub use self::{
         AbsenceReason, Agent, AgentLiveness, AgentServerState, ClusterObservation, Settings,
     },
     policy_output::PolicyOutcome,
+    replacement_outlook::NoReplacement,
     safeguards::{Hold, Safeguards},
     schedule::Scheduled,
     server_numbering::PersistedOrdinals,

@@ -39,6 +39,9 @@ pub struct Verdict {
     /// The time since the last known commit, if it is recent and the check of the writes has failed without a refusal.
     #[n(7)]
     pub commit_age_ms: Option<u64>,
+    /// See [`Self::replacement_obstacle`].
+    #[n(8)]
+    pub no_replacement: Option<Box<Finding>>,
     /// The version at which the cluster operates, if this kind of server has one.
     #[n(30)]
     pub cluster_version: Option<MinorVersion>,
@@ -236,6 +239,14 @@ pub fn host_of(agents: &Membership, node: NodeId) -> Option<String> {
 }
 
 impl Verdict {
+    /// Returns why a voter whose host is terminated would not be replaced without an operator. An author of release
+    /// 0.10.0 says that only in its findings, and only while all voters are up.
+    pub fn replacement_obstacle(&self) -> Option<&Finding> {
+        let mut findings = self.findings.iter();
+        let note = findings.find(|finding| finding.code == Code::RepairOff.as_str());
+        self.no_replacement.as_deref().or(note)
+    }
+
     /// Returns the agents of the voters whose data differs from that of a majority.
     pub fn odd_voters(&self) -> BTreeSet<NodeId> {
         let odd_names: Vec<&String> = self

@@ -127,6 +127,27 @@ pub(super) fn obstacle_in_advance(policy: &PolicyEvaluator<'_>) -> Option<Unmet>
     would_apply.then_some(Unmet::NotRequested)
 }
 
+/// Checks that the termination of a voter's host would lead to its takeover, once the survivors are in sync.
+pub(super) fn check_outlook(policy: &PolicyEvaluator<'_>) -> Result<(), Unmet> {
+    if !is_requested(policy) {
+        return Err(Unmet::NotRequested);
+    }
+    check_cluster(policy)?;
+
+    let hosts = &policy.facts.repair.auto_replace;
+    if hosts.is_in_maintenance {
+        return Err(Unmet::Maintenance);
+    }
+    for (_, voter) in policy.observation.voters() {
+        if let Some((node, agent)) = empty_hosts::successor(policy, voter)
+            && !hosts.consenting.contains(&node)
+        {
+            return Err(Unmet::Consent(agent.name.clone()));
+        }
+    }
+    Ok(())
+}
+
 /// Checks the conditions that can be met before a host fails.
 fn check_cluster(policy: &PolicyEvaluator<'_>) -> Result<(), Unmet> {
     let placement = &policy.facts.placement;

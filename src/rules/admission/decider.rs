@@ -24,6 +24,7 @@ use super::{
     policy_input::ClusterObservation,
     policy_output::PolicyOutcome,
     repair::RepairRules,
+    replacement_outlook::{self, NoReplacement},
     request_planner::RequestPlanner,
     safeguards::Hold,
     schedule::{Schedule, Scheduled},
@@ -223,6 +224,15 @@ impl Decider {
             return None;
         }
         auto_replace::obstacle_in_advance(&policy)
+    }
+
+    /// Returns why a voter whose host is terminated would not be replaced without an operator.
+    pub fn replacement_obstacle(
+        &self,
+        observation: &ClusterObservation,
+        now: Instant,
+    ) -> Option<NoReplacement> {
+        replacement_outlook::obstacle(&self.policy(observation, now))
     }
 
     /// Returns why the data keeps a member in the cluster.

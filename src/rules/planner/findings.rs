@@ -17,7 +17,7 @@ use super::{
 };
 use crate::admission::{
     AgentServerState, ClusterMemberEntry, ClusterObservation, Decider, Hold, MembershipWaitReason,
-    OperatorRequest, RequestEvaluation, Scheduled, Timeout,
+    NoReplacement, OperatorRequest, RequestEvaluation, Scheduled, Timeout,
 };
 
 /// The result of one round.
@@ -82,6 +82,10 @@ impl Findings<'_> {
             findings: Vec::new(),
             data_tolerance: None,
             replaceable: self.replaceable(),
+            no_replacement: self
+                .decider
+                .replacement_obstacle(self.observation, inputs.now)
+                .map(|obstacle| Box::new(obstacle.finding())),
             // No step is announced if no agent could make it.
             next: if self.is_stuck {
                 None
@@ -403,10 +407,7 @@ impl Findings<'_> {
     fn auto_replace_obstacle(&self) -> Option<Finding> {
         let now = self.observer.inputs.now;
         let unmet = self.decider.auto_replace_obstacle(self.observation, now)?;
-
-        let problem = unmet.problem("a voter");
-        let message = format!("a dead host would not be replaced automatically, because {problem}");
-        Some(Finding::problem(&Code::RepairOff, None, message, Some(&unmet.fix())).into_remark())
+        Some(NoReplacement::Takeover(unmet).finding())
     }
 
     /// Returns the names of the voters that are down and for which `voters replace` would be carried out now, so that

@@ -83,6 +83,26 @@ def test_instance_replaced_under_the_same_name_is_reaped(trio):
     trio.assert_reaped()
 
 
+@each([Gce])
+def test_successor_at_the_same_address_gives_up_the_deleted_instance(cloud, trio, isolated, tmp_path):
+    def instance():
+        members = trio.survivors[0].api("/v1/members")["members"]
+        return [one["tags"].get("chronik.instance") for one in members if one["name"] == "successor"]
+
+    trio.victim.kill()
+    isolated(Agent(tmp_path, "successor", trio.machine.ip, [cloud.spec()], cloud.env))
+    eventually(lambda: instance() == [f"gce:{cloud.instance_id(trio.machine)}"])
+
+    # No later listing corrects the first one.
+    cloud.intercept = lambda request: None if cloud.is_termination_check(request) else cloud.error(500, "Try again")
+    trio.machine.generation += 1
+    eventually(lambda: instance() == [None])
+    consistently(lambda: instance() == [None], 5)
+
+    cloud.intercept = lambda request: None
+    eventually(lambda: instance() == [f"gce:{cloud.instance_id(trio.machine)}"])
+
+
 @pytest.mark.nightly
 @each([Gce, Azure, UniformScaleSet])
 def test_stopped_and_untagged_instance_is_kept_until_deleted(cloud, trio):

@@ -6,6 +6,7 @@ mod group_health;
 mod handover;
 mod heartbeat;
 mod launch_hook;
+mod replacement;
 mod report_rule;
 
 use std::time::{Duration, Instant, SystemTime};
@@ -50,7 +51,7 @@ async fn watch_termination(handle: Handle, configuration: LiveConfig) {
         // Each attempt checks the handover again. `watch_deadline` only publishes the time of a spot interruption, and
         // does not end the wait.
         tokio::select! {
-            () = Box::pin(handover::wait(&handle, &configuration)) => {}
+            () = Box::pin(handover::wait(&handle, &configuration, &hook)) => {}
             never = Box::pin(heartbeat::send(&handle, &hook, WAITING_STATE, || handover::can_succeed(&handle))) => never,
             never = watch_deadline(&handle, &instance) => never,
         }

@@ -12,7 +12,7 @@ use chronik_core::{
     node::NodeId,
     succession::{Inventory, InventoryRequest},
 };
-use chronik_rules::{admission::VoterCount, termination::Terminations};
+use chronik_rules::{admission::VoterCount, planner::Finding, termination::Terminations};
 
 use super::statefulset;
 use crate::operator::published::{Changes, Published};
@@ -68,6 +68,15 @@ impl Cloud {
         });
     }
 
+    /// Shows in the status that `hook` holds this instance because of `obstacle`, or no longer does.
+    #[cfg(feature = "aws")]
+    pub(super) fn record_hold(&self, hook: &str, obstacle: Option<&Finding>) {
+        self.state.update(|state| match obstacle {
+            Some(obstacle) => _ = state.held_hooks.insert(hook.to_owned(), obstacle.clone()),
+            None => _ = state.held_hooks.remove(hook),
+        });
+    }
+
     /// Returns the number of voters that the StatefulSet and `limit` (`--voters`) allow.
     pub(crate) fn desired_voters(&self, limit: Option<VoterCount>) -> Option<VoterCount> {
         let replicas = self
@@ -91,4 +100,6 @@ pub(crate) struct CloudState {
     pub(crate) unhealthy: BTreeSet<NodeId>,
     /// What this agent fails to do for its Auto Scaling group, each with the last error.
     pub(crate) group_failures: BTreeMap<String, String>,
+    /// The lifecycle hooks that hold this instance because no replacement would follow, each with the reason.
+    pub(crate) held_hooks: BTreeMap<String, Finding>,
 }

@@ -245,6 +245,17 @@ impl Sources<'_> {
             let message = format!("{me} cannot {action}: {error}");
             notes.push(Problem::note(Code::AutoScalingFailed, Some(&me), message).with_fix(fix));
         }
+
+        for (hook, obstacle) in &self.state.cloud.get().held_hooks {
+            let message = format!("{me} holds the lifecycle hook {hook}: {}", obstacle.message);
+            let by_hand = "cancel the instance refresh, or replace the server by hand, as \"When no \
+                           replacement would follow\" in autoscaling.md describes";
+            let fix = match &obstacle.fix {
+                Some(fix) => format!("{fix}; otherwise {by_hand}"),
+                None => by_hand.to_owned(),
+            };
+            notes.push(Problem::note(Code::HookHeld, Some(&me), message).with_fix(fix));
+        }
         notes
     }
 

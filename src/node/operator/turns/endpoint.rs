@@ -509,6 +509,7 @@ mod tests {
             commit_age_ms: None,
             data_tolerance: None,
             replaceable: None,
+            no_replacement: None,
             findings: vec![finding],
             next: None,
         };

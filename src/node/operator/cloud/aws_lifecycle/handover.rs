@@ -15,7 +15,7 @@ use chronik_core::{
 use chronik_os::clock::now;
 use tokio::time::sleep;
 
-use super::data_copy::DataCopy;
+use super::{data_copy::DataCopy, replacement};
 use crate::{
     config::Config,
     handle::{Handle, live_config::LiveConfig},
@@ -34,7 +34,7 @@ const TURN_TIMEOUT: Duration = Duration::from_mins(30);
 
 /// Returns once the instance may be terminated. A host whose data is needed is most useful if it runs until the hook
 /// expires.
-pub(super) async fn wait(handle: &Handle, configuration: &LiveConfig) {
+pub(super) async fn wait(handle: &Handle, configuration: &LiveConfig, hook: &str) {
     let began = now();
     let mut logged = String::new();
 
@@ -47,7 +47,24 @@ pub(super) async fn wait(handle: &Handle, configuration: &LiveConfig) {
             .as_ref()
             .is_some_and(|cluster| cluster.has_voter(snapshot.about.id));
 
+        // A spot interruption cannot be held, so it gets the best handover that is possible.
+        let is_interrupted = handle.operator.launch.host().deadline.is_some();
+        let no_replacement = if is_voter && !is_interrupted {
+            replacement::obstacle(handle, &config)
+        } else {
+            None
+        };
+        handle
+            .operator
+            .cloud
+            .record_hold(hook, no_replacement.as_ref());
+
         let obstacle = match &config.server {
+            _ if let Some(reason) = &no_replacement => {
+                // Removing the obstacle may take a restart, which needs the turn.
+                turn_endpoint::release(handle, Some(TURN_OWNER));
+                Some(reason.message.clone())
+            }
             None if !has_data(&snapshot) && now() >= began + WAIT_WITHOUT_DATA => None,
             None => seat_step(handle, &snapshot),
             Some(server) if server.kind().properties().has_pinned_data && is_voter => {

@@ -1,11 +1,12 @@
-//! Implements `--aws-launch-hook`: puts this instance into service once it passes `health --for caught-up`.
+//! Implements `--aws-launch-hook`: puts this instance into service once it passes `health --for caught-up`. The
+//! group then terminates an old instance, so a host without a vote also waits while it would not replace that one.
 
 use std::time::Duration;
 
 use chronik_providers::Ec2Lifecycle;
 use tokio::time::sleep;
 
-use super::heartbeat;
+use super::{heartbeat, replacement};
 use crate::{
     api::health::HealthCheck,
     handle::{Handle, live_config::LiveConfig},
@@ -25,36 +26,51 @@ pub(super) async fn watch(handle: &Handle, configuration: &LiveConfig) {
     };
 
     tokio::select! {
-        () = complete(handle, hook, config.server.is_some()) => {}
-        never = heartbeat::send(handle, hook, "Pending:Wait", || is_worth_waiting(handle)) => never,
+        () = complete(handle, configuration, hook) => {}
+        never = heartbeat::send(handle, hook, "Pending:Wait", || is_worth_waiting(handle, hook)) => never,
     }
 }
 
 /// Returns false without a quorum, or if the local server has failed to join. The group then tries another instance when
 /// the hook times out.
-fn is_worth_waiting(handle: &Handle) -> bool {
+fn is_worth_waiting(handle: &Handle, hook: &str) -> bool {
     let snapshot = handle.snapshot();
     let evidence = health_evidence(handle, &snapshot);
 
     let is_in_order = evidence.status.copies.is_some() || evidence.is_voter || evidence.is_surplus;
-    is_in_order && snapshot.quorum.has_quorum()
+    let is_held = handle.operator.cloud.get().held_hooks.contains_key(hook);
+    (is_in_order || is_held) && snapshot.quorum.has_quorum()
 }
 
-async fn complete(handle: &Handle, hook: &str, has_driver: bool) {
+async fn complete(handle: &Handle, configuration: &LiveConfig, hook: &str) {
     let action = format!("complete the launch hook {hook}");
     let mut had_passed = false;
     let mut interval = INTERVAL;
     loop {
+        let config = configuration.now().config.clone();
         let snapshot = handle.snapshot();
         let evidence = health_evidence(handle, &snapshot);
+        let is_successor = !evidence.is_voter && snapshot.quorum.has_quorum();
+        let obstacle = if is_successor {
+            replacement::obstacle(handle, &config)
+        } else {
+            None
+        };
+
         // If the agent manages a server, the check counts only once the voters are known.
-        let is_polled = evidence.voters.is_some() || !has_driver;
-        let passes = is_polled && evidence.check(HealthCheck::CaughtUp).is_ok();
+        let is_polled = evidence.voters.is_some() || config.server.is_none();
+        let passes =
+            is_polled && obstacle.is_none() && evidence.check(HealthCheck::CaughtUp).is_ok();
         let is_ready = had_passed && passes && handle.recheck_copies(&snapshot).await.is_ok();
         had_passed = passes;
 
-        let result = Box::pin(step(hook, is_ready)).await;
+        let result = Box::pin(step(hook, is_ready, obstacle.is_some())).await;
         handle.operator.cloud.record_attempt(&action, &result);
+        if let Ok(launch) = &result {
+            let is_pending = matches!(launch, Launch::Pending);
+            let hold = if is_pending { obstacle.as_ref() } else { None };
+            handle.operator.cloud.record_hold(hook, hold);
+        }
 
         interval = match result {
             Ok(Launch::Done) => return,
@@ -74,11 +90,13 @@ enum Launch {
 
 /// Completes the hook if the group waits for it, and either the server `is_ready` or the instance only enters a warm
 /// pool. The result describes the state from before that, so a later call confirms a completed hook.
-async fn step(hook: &str, is_ready: bool) -> Result<Launch, String> {
+///
+/// An instance that `is_held` may never be ready, so the group is asked whether it waits at all.
+async fn step(hook: &str, is_ready: bool, is_held: bool) -> Result<Launch, String> {
     let instance = Ec2Lifecycle::new().await?;
     let target = instance.target_state().await?;
     let is_warm = target.is_some_and(|state| state.starts_with("Warmed:"));
-    if !is_ready && !is_warm {
+    if !is_ready && !is_warm && !is_held {
         return Ok(Launch::Pending);
     }
 

@@ -311,6 +311,7 @@ fn verdict(state: MemberState, finding: Option<&str>) -> Verdict {
         commit_age_ms: None,
         data_tolerance: None,
         replaceable: None,
+        no_replacement: None,
         findings: finding.into_iter().collect(),
         next: None,
     }
