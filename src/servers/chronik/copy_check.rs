@@ -22,8 +22,10 @@ const PASS_INTERVAL: Duration = Duration::from_millis(500);
 const ROUND_PAUSE_FACTOR: u32 = 100;
 const PASS_PAUSE_FACTOR: u32 = 4;
 const MAX_ROUND_INTERVAL: Duration = Duration::from_hours(1);
-/// The passes in a row that must have the same bad result. The servers append, truncate and elect during a pass.
-const CONFIRMATIONS: u32 = 5;
+/// The passes in a row that must find the same gap. The servers append, truncate and elect during a pass.
+const GAP_PASSES: u32 = 5;
+/// The same for a comparison that does not work. The copy may then count unchecked, so they outlast a server's restart.
+const IMPOSSIBLE_PASSES: u32 = 40;
 
 pub(super) struct CopyCheck {
     pub(super) me: u16,
@@ -85,8 +87,13 @@ impl CopyCheck {
             let took = now() - began;
 
             repeats = if finding == last { repeats + 1 } else { 1 };
-            let is_confirmed = finding != Finding::Open && repeats >= CONFIRMATIONS;
-            if finding == Finding::Whole || is_confirmed {
+            let is_final = match finding {
+                Finding::Whole => true,
+                Finding::Open => false,
+                Finding::Impossible(_) => repeats >= IMPOSSIBLE_PASSES,
+                Finding::Gap(_) => repeats >= GAP_PASSES,
+            };
+            if is_final {
                 return (finding, took);
             }
             last = finding;
