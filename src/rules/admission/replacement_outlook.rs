@@ -150,7 +150,7 @@ mod tests {
         );
 
         let mut observation = fixture::look(CHRONIK, voters, spares);
-        observation.facts.placement = Placement::new(vec![partition], None).pinned().replicated();
+        observation.facts.placement = Placement::new(vec![partition], None).pinned();
 
         let repair = &mut observation.facts.repair;
         repair.empty_servers = (voters..voters + spares).map(id).collect();
