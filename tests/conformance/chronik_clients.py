@@ -1,35 +1,13 @@
-"""Clients that change a Chronik cluster by using it: the first to connect, and a consumer that commits its offsets."""
+"""A consumer that changes Chronik's catalog by committing its offsets."""
 
-import json
-import shlex
 import threading
-from contextlib import closing
 
 from confluent_kafka import Consumer, KafkaException, TopicPartition
-from hosts import eventually, shell
-from kafka import KafkaConsumer
-from kafka.errors import KafkaError
+from hosts import eventually
 from kinds.chronik import TOPIC
 
-DEFAULT_TOPIC = "chronik-default"
 # Chronik stores a snapshot after this many entries in its catalog. Each commit of offsets is one.
 ENTRIES_PER_SNAPSHOT = 10_000
-
-
-def make_first_contact(server):
-    """Lists the topics of a new cluster with kafka-python. Unlike librdkafka's admin client, that creates one."""
-
-    def check():
-        with closing(KafkaConsumer(bootstrap_servers=f"{server.ip}:9092")) as client:
-            assert client.topics() == {DEFAULT_TOPIC}
-
-    eventually(check, errors=(AssertionError, KafkaError))
-
-
-def ask_double(server, route, body=None):
-    """Uses one of the double's routes that stand in for a Kafka client."""
-    content = f"--json {shlex.quote(json.dumps(body))}" if body else ""
-    return json.loads(shell(f"curl -fsS -m 10 --noproxy '*' {content} {server.ip}:6092/double/{route}"))
 
 
 class CommittingConsumer:
@@ -38,8 +16,8 @@ class CommittingConsumer:
     It commits only once a second. Frequent snapshots would hide a stale one.
     """
 
-    def __init__(self, cluster, *, is_real):
-        self.session = KafkaSession(cluster) if is_real else DoubleSession(cluster)
+    def __init__(self, cluster):
+        self.session = DoubleSession(cluster) if cluster.kind.is_double else KafkaSession(cluster)
         self.errors = cluster.kind.errors
         self.received = set()
         self.commits = 0
@@ -136,11 +114,11 @@ class DoubleSession:
         self.cluster = cluster
 
     def receive(self):
-        return set(ask_double(self.cluster.hosts[0], f"read/{TOPIC}")["numbers"])
+        return self.cluster.kind.read(self.cluster.hosts[0])
 
     def commit(self, wanted):
         """Makes all `wanted` commits in one request, and returns their number."""
-        ask_double(self.cluster.hosts[0], "commit", {"count": wanted})
+        self.cluster.kind.ask_double(self.cluster.hosts[0], "commit", {"count": wanted})
         return wanted
 
     def close(self):

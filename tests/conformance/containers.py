@@ -125,7 +125,6 @@ class Images:
             shell(f"strip -o {program} {server}")
         else:
             program.write_text(f"#!{PYTHON}\n" + Path(__file__).with_name("chronik_double.py").read_text())
-            shutil.copy(Path(__file__).with_name("chronik_current_double.py"), program.parent)
             shell(f"install -D {PYTHON} {root}{PYTHON}")
             unused = shutil.ignore_patterns("config-*", "test")
             shutil.copytree(f"/usr/lib/{PYTHON.name}", root / "usr/lib" / PYTHON.name, symlinks=True, ignore=unused)

@@ -81,7 +81,10 @@ def redis(host):
 
 def chronik(host):
     text = f"enabled = true\nnode_id = {NUMBERS[host.name]}\ndata_dir = '/var/lib/chronik'\n"
-    text += "".join(f"[[peers]]\nid = {NUMBERS[it.name]}\nraft = '{it.ip}:5001'\n" for it in host.cluster.hosts)
+    text += "replication_factor = 3\nmin_insync_replicas = 2\n"
+    for peer in host.cluster.hosts:
+        text += f"[[peers]]\nid = {NUMBERS[peer.name]}\n"
+        text += f"kafka = '{peer.ip}:9092'\nwal = '{peer.ip}:9291'\nraft = '{peer.ip}:5001'\n"
     host.env |= {"CHRONIK_UNIFIED_API_PORT": "6092", "CHRONIK_ADMIN_API_KEY": host.cluster.kind.secret}
     return f"chronik-server start --config {host.write('/etc/own.toml', text)}"
 
@@ -274,8 +277,6 @@ def test_zookeeper_needs_reconfiguration_and_its_own_file(new_cluster):
 @NIGHTLY
 def test_chronik_double_keeps_its_node_ids_and_gets_the_current_peers(new_cluster, tmp_path, monkeypatch):
     install_double(tmp_path, monkeypatch)
-    (tmp_path / "leader").write_text("7")
-    (tmp_path / "changes").touch()
     cluster = new_cluster("chronik")
     first, second, third = configure_by_hand(cluster)
     first.start(), second.start(), third.start("agent")

@@ -130,7 +130,6 @@ def new_stack(new_cluster: Callable, tmp_path: Path, monkeypatch: pytest.MonkeyP
 
     def create(server: str) -> tuple[Cluster, dict[str, str]]:
         install_double(tmp_path, monkeypatch)
-        (tmp_path / "version").write_text("2.20.7")
         cluster = new_cluster("chronik")
         if server == "own":
             return cluster, tarballs(cluster) | flat_tarball(cluster, "Server", {"start": START})

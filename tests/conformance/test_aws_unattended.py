@@ -11,10 +11,9 @@ from pathlib import Path
 import pytest
 import test_aws_template
 from aws_double import Group, serve_aws
-from chronik_clients import ask_double
 from hosts import REPO, TIMEOUT, consistently, eventually
 from kinds import nomad
-from kinds.chronik import PARTITIONS, TOPIC
+from kinds.chronik import TOPIC
 from test_aws_template import PASSWORD, allowed_actions, boot, flat_tarball, install, tarballs, user_data
 
 pytestmark = pytest.mark.nightly
@@ -145,11 +144,7 @@ class ChronikStack(Stack):
         # The double's timers run at Chronik's speed, because the restarts compete with them.
         (self.control / "period").write_text("30")
 
-        topic = {"names": [TOPIC], "partitions": PARTITIONS}
         self.kind.secret = PASSWORD
-        self.kind.initialize = lambda: ask_double(self.cluster.hosts[0], "topics", topic)
-        self.kind.write = lambda host, number: ask_double(host, "write", {"topic": TOPIC, "number": number})
-        self.kind.read = lambda host: set(ask_double(host, f"read/{TOPIC}")["numbers"])
 
     def voters(self, host):
         return {node["address"].split(":")[0] for node in self.kind.admin(host, "status")["nodes"]}
@@ -160,8 +155,7 @@ class ChronikStack(Stack):
         return {it.split(":")[0] for it in json.loads((self.control / f"{node}.peers").read_text()).values()}
 
     def copy_on(self, host):
-        logs = host.path(f"{self.kind.data_dir}/wal/{TOPIC}").glob("*.json")
-        return {number for log in logs for _, number in json.loads(log.read_text())}
+        return set(self.kind.ask_double(host, f"copy/{TOPIC}")["numbers"])
 
 
 def nomad_parameters(cluster):

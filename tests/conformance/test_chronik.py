@@ -1,57 +1,84 @@
-"""The driver with a current Chronik.
+"""The driver with Chronik.
 
-`test_double_*` use chronik_current_double.py. `test_real_*` need the server in CHRONIK_SERVER. A double shows only that
-the driver agrees with a reading of Chronik's source.
+`test_double_*` need the controls of chronik_double.py. The others run the server in CHRONIK_SERVER, or else the double.
 """
 
 import json
+import os
 import re
+import shutil
 
 import pytest
-from chronik_clients import make_first_contact
-from chronik_steps import (
-    install_double,
-    node_id,
-    restart,
-    sees_up,
-    start_real,
-    wait_for_status,
-    wait_for_trouble,
-    wait_until_readable,
-    write,
-)
-from hosts import REPO, consistently, eventually
+from chronik_steps import exec_pid, install_double, node_id, runs, sees_up, wait_for_status, wait_for_trouble
+from hosts import AGENT, REPO, consistently, eventually
+from kinds.chronik import PARTITIONS
 
-CURRENT = "2.20.7"
 HEALTHY = "HEALTHY: 3 of 3 voters are alive"
 
 
-class Double:
-    """Three hosts that run the double, and a client that remembers what they have acknowledged."""
+class Servers:
+    """Three hosts that run Chronik, and a client that remembers what they have acknowledged."""
 
-    def __init__(self, cluster, directory, version=CURRENT, flags=""):
-        self.cluster, self.dir = cluster, directory
+    def __init__(self, cluster, flags=""):
+        self.cluster, self.kind = cluster, cluster.kind
         self.acknowledged = set()
-        self.curl = "curl -fsS -m 20 http://localhost:6092"
-        self.set("version", version)
         cluster.agent_flags = flags
-        cluster.kind.initialize = lambda: None
 
-    def bootstrap(self, *, has_default_topic=False):
+    def bootstrap(self):
         """Returns the hosts by node id, once they have a topic with messages."""
         nodes = sorted(self.cluster.bootstrap(), key=node_id)
-        if has_default_topic:
-            make_first_contact(nodes[0])
-        eventually(lambda: self.post(nodes[0], "topics", {"names": ["events"], "partitions": 6}))
         self.write(nodes[0])
 
         # Chronik acknowledges two copies, and its own failover may choose the third replica before that has fetched.
-        partitions = " ".join(f"/var/lib/chronik/wal/events/{partition}.json" for partition in range(6))
-        for node in nodes:
-            eventually(lambda node=node: node.check(f"ls {partitions}"))
+        self.verify_copies()
 
         self.wait_for_tolerance(nodes[0], 1, "degraded" if "--voters 5" in self.cluster.agent_flags else "healthy")
         return nodes
+
+    def write(self, host, partitions=range(PARTITIONS)):
+        """Writes one message to each of the partitions."""
+        for partition in partitions:
+            number = next(it for it in self.cluster.numbers if it % PARTITIONS == partition)
+            eventually(lambda number=number: self.kind.write(host, number), errors=self.kind.errors)
+            self.acknowledged.add(number)
+
+    def verify(self, host):
+        """Asserts that the cluster takes writes, and has every message."""
+        self.write(host)
+
+        def check():
+            lost = sorted(self.acknowledged - self.kind.read(host))
+            assert not lost, f"{len(lost)} of {len(self.acknowledged)} acknowledged messages are lost: {lost}"
+
+        eventually(check, errors=self.kind.errors)
+
+    def verify_copies(self):
+        """Asserts that the files of all hosts have the same offsets, without a gap. No client may be writing."""
+
+        def check(partition):
+            copies = {host: self.kind.stored_offsets(host, partition) for host in self.cluster.hosts}
+            whole = set(range(1 + max(max(copy, default=0) for copy in copies.values())))
+            for host, copy in copies.items():
+                assert copy == whole, f"{host} lacks the offsets {sorted(whole - copy)} of partition {partition}"
+
+        eventually(lambda: [check(partition) for partition in range(PARTITIONS)], errors=self.kind.errors)
+
+    def wait_for_tolerance(self, host, failures, health="healthy"):
+        def check():
+            status = host.api("/v1/status")
+            assert (status["health"], status["failures_tolerated"]) == (health, failures), status
+
+        eventually(check)
+
+
+class Double(Servers):
+    """The same with the double, whose control files are in `directory`."""
+
+    def __init__(self, cluster, directory, version=None, flags=""):
+        super().__init__(cluster, flags)
+        self.dir = directory
+        if version:
+            self.set("version", version)
 
     def set(self, name, text=""):
         (self.dir / "new").write_text(text)
@@ -62,32 +89,32 @@ class Double:
 
     def post(self, host, route, body):
         host.write("/var/lib/request.json", json.dumps(body))
-        return host.run(f"{self.curl}/double/{route} -H 'Content-Type: application/json' -d @/var/lib/request.json").ok
-
-    def write(self, host):
-        for _ in range(6):
-            number = next(self.cluster.numbers)
-            eventually(lambda number=number: self.post(host, "write", {"topic": "events", "number": number}))
-            self.acknowledged.add(number)
-
-    def verify(self, host):
-        """Asserts that the cluster takes writes, and has every message."""
-        self.write(host)
-        read = json.loads(eventually(lambda: host.check(f"{self.curl}/double/read/events")))
-        assert self.acknowledged <= set(read["numbers"]), self.lines("events")
-
-    def wait_for_tolerance(self, host, failures, health="healthy"):
-        def check():
-            status = host.api("/v1/status")
-            assert (status["health"], status["failures_tolerated"]) == (health, failures), status
-
-        eventually(check)
+        return host.run(f"curl -fsS -m 20 localhost:6092/double/{route} --json @/var/lib/request.json").ok
 
 
 @pytest.fixture
 def new_double(new_cluster, tmp_path, monkeypatch):
-    install_double(tmp_path, monkeypatch)
-    return lambda secure=False, **settings: Double(new_cluster("chronik", secure=secure), tmp_path, **settings)
+    def create(secure=False, **settings):
+        install_double(tmp_path, monkeypatch)
+        return Double(new_cluster("chronik", secure=secure), tmp_path, **settings)
+
+    return create
+
+
+@pytest.fixture
+def new_servers(new_cluster, new_double):
+    """Runs CHRONIK_SERVER, or else the double, with these control files."""
+
+    def create(flags="", **controls):
+        if os.environ.get("CHRONIK_SERVER"):
+            return Servers(new_cluster("chronik"), flags)
+
+        double = new_double(flags=flags)
+        for name, text in controls.items():
+            double.set(name, text)
+        return double
+
+    return create
 
 
 def follow_advice(host, verb, name):
@@ -149,23 +176,23 @@ def test_double_pods_of_the_chart_are_ready_only_beside_complete_replicas(new_do
     eventually(lambda: ready() == list(hosts))
 
 
-def test_double_partition_and_restarts_of_all(new_double):
-    double = new_double()
-    first, second, third = double.bootstrap()
+def test_partition_and_restarts_of_all(new_servers):
+    servers = new_servers()
+    first, second, third = servers.bootstrap()
 
     third.network(up=False)
     wait_for_status(third, "UNAVAILABLE")
-    double.wait_for_tolerance(first, 0, "degraded")
-    double.write(first)
+    servers.wait_for_tolerance(first, 0, "degraded")
+    servers.write(first)
     third.network(up=True)
-    double.wait_for_tolerance(third, 1)
+    servers.wait_for_tolerance(third, 1)
 
-    for host in double.cluster.hosts:
+    for host in servers.cluster.hosts:
         host.kill()
-    for host in double.cluster.hosts:
+    for host in servers.cluster.hosts:
         host.start()
-    double.cluster.wait_for_voters()
-    double.verify(third)
+    servers.cluster.wait_for_voters()
+    servers.verify(third)
 
     # The first node is the one that a bootstrap by lowest id would depend on.
     first.destroy()
@@ -175,37 +202,38 @@ def test_double_partition_and_restarts_of_all(new_double):
         host.edit("agent", "--bootstrap-expect 3", "--bootstrap-expect 2")
         host.start()
     wait_for_status(second, "DEGRADED: 2 of 3 voters are alive")
-    double.verify(second)
-    assert double.lines("changes") == []
+    servers.verify(second)
+    assert servers.kind.admin(second, "health")["cluster_nodes"] == [1, 2, 3]
 
 
 @pytest.mark.parametrize("where", ["same host", "same address", "new address"])
-def test_double_replacement_keeps_every_message(new_double, where):
-    double = new_double(flags="--replace-failed 5s")
-    old, *survivors = double.bootstrap()
+def test_replacement_keeps_every_message(new_servers, where):
     # The worst case: Chronik notices both changes, and makes the empty server a leader.
-    double.set("unlucky")
+    servers = new_servers("--replace-failed 5s", unlucky="")
+    old, *survivors = servers.bootstrap()
 
     if where == "same host":
         new = old
         old.lose_disk()
     else:
         old.destroy()
-        new = double.cluster.add_host()
+        new = servers.cluster.add_host()
         new.change_address(old.ip) if where == "same address" else new.start()
-    double.wait_for_tolerance(survivors[0], 0, "degraded")
-    consistently(lambda: double.lines("changes") == [], 10)
+    servers.wait_for_tolerance(survivors[0], 0, "degraded")
+    consistently(lambda: not runs(new) and (not servers.kind.is_double or servers.lines("changes") == []), 10)
     follow_advice(survivors[0], "replace", old)
-    assert double.lines("changes") == ["-1", "1"]
 
     if where == "new address":
         for host in survivors:
             wait_for_status(new, f"node 1 has moved to {new.ip}:5001, but {host}")
             host.check("chronik-agent maintenance restart")
-    double.wait_for_tolerance(new, 1)
-    double.verify(new)
+    servers.wait_for_tolerance(new, 1)
+    servers.verify(new)
+    servers.verify_copies()
     assert node_id(new) == 1
-    assert not [event for event in double.lines("events") if "stopped" in event]
+    if servers.kind.is_double:
+        assert servers.lines("changes") == ["-1", "1"]
+        assert not [event for event in servers.lines("events") if "stopped" in event]
 
 
 def test_double_growth_and_removal_need_consent(new_double):
@@ -261,18 +289,50 @@ def test_double_one_unsupported_version_blocks_changes(new_double):
     assert double.lines("changes") == []
 
 
-def test_double_old_server_does_not_start_on_current_data(new_double):
+def test_wrong_key_and_scheme_are_not_an_outage(new_servers):
+    servers = new_servers()
+    host, *_ = servers.bootstrap()
+
+    def expect_unknown_state(text):
+        wait_for_trouble(host, text)
+        assert host.api("/v1/voters")["state"] == "unknown"
+        assert "voters recover" not in host.run("chronik-agent voters").text
+
+    host.write("/etc/chronik-agent/secret", "wrong\n", 0o600)
+    expect_unknown_state("invalid X-API-Key")
+    host.write("/etc/chronik-agent/secret", servers.kind.secret + "\n", 0o600)
+    servers.cluster.wait_for_voters()
+
+    ca, _, _ = servers.cluster.certificate("unused")
+    host.kill("agent")
+    host.edit("agent", "--server chronik", f"--server chronik=https://127.0.0.1:6092 --server-ca-file {ca}")
+    host.start()
+    expect_unknown_state("TLS")
+
+
+def test_double_unknown_replies_are_named(new_double):
     double = new_double()
     *_, third = double.bootstrap()
 
-    double.set("3.version", "2.10.4")
-    restart(third)
-    wait_for_status(third, "Chronik 2.10.4 would delete the messages that a later version has stored here")
+    double.set("3.reply", '{"node_id": 3, "is_leader": true, "cluster_nodes": []}')
+    wait_for_trouble(third, "single-node mode")
+    double.set("3.reply", '{"node_id": 3, "is_leader": false}')
+    wait_for_trouble(third, "missing field `cluster_nodes`")
+
+
+def test_restart_runs_the_installed_exec(new_servers):
+    *_, third = new_servers().bootstrap()
+    upgraded = shutil.copy(AGENT, third.dir / "upgraded")
+    third.install_agent(upgraded)
+
+    third.check("chronik-agent maintenance restart")
+
+    assert os.readlink(f"/proc/{exec_pid(third)}/exe") == str(upgraded)
 
 
 def test_double_with_tls(new_double):
-    double = new_double(secure=True)
-    double.curl = "curl -fsS -m 20 --cacert /etc/chronik/ca.pem https://localhost:6092"
+    # With this version, the status would say so if `exec` could not use the Kafka port.
+    double = new_double(secure=True, version="2.99.0")
     first, _, third = double.bootstrap()
     assert not first.run("curl -fsS -m 5 http://localhost:6092/health").ok
 
@@ -280,6 +340,7 @@ def test_double_with_tls(new_double):
     follow_advice(first, "replace", third)
     double.wait_for_tolerance(first, 1)
     double.verify(third)
+    eventually(lambda: "unsupported_version" not in first.problems())
 
 
 @pytest.mark.alone
@@ -293,60 +354,3 @@ def test_double_ten_thousand_topics(new_double):
 
     consistently(lambda: "3 of 3 voters are alive" in first.run("chronik-agent status").text, 20)
     double.wait_for_tolerance(first, 1)
-
-
-@pytest.mark.nightly
-def test_real_restarts_keep_every_message(new_cluster):
-    cluster, operator = start_real(new_cluster, is_current=True)
-    leader, _, cut_off = cluster.leader_first()
-    messages = write(cluster, leader)
-    assert "only copy" not in wait_for_status(leader, HEALTHY)
-
-    for host in cluster.hosts:
-        restart_in_turn(host)
-    cut_off.network(up=False)
-    wait_for_status(leader, "DEGRADED")
-    messages |= write(cluster, leader)
-    cut_off.network(up=True)
-    wait_for_status(leader, HEALTHY)
-
-    for host in cluster.hosts:
-        host.kill()
-    for host in cluster.hosts:
-        host.start()
-    operator.settle()
-    wait_until_readable(cluster, messages | write(cluster, leader))
-
-
-@pytest.mark.nightly
-@pytest.mark.parametrize("where", ["same host", "same address"])
-def test_real_replacement_keeps_every_message(new_cluster, where):
-    cluster, _ = start_real(new_cluster, is_current=True)
-    old, survivor, _ = sorted(cluster.hosts, key=node_id)
-    messages = write(cluster, survivor)
-    wait_for_status(survivor, HEALTHY)
-
-    if where == "same host":
-        old.lose_disk()
-    else:
-        old.destroy()
-        cluster.add_host().change_address(old.ip)
-    follow_advice(survivor, "replace", old)
-    wait_for_status(survivor, HEALTHY)
-    wait_until_readable(cluster, messages | write(cluster, survivor))
-
-
-@pytest.mark.nightly
-def test_real_growth_keeps_every_message(new_cluster):
-    cluster, _ = start_real(new_cluster, is_current=True)
-    first, *_ = cluster.hosts
-    messages = write(cluster, first)
-
-    for host in cluster.hosts:
-        host.kill("agent")
-        host.commands["agent"] += " --voters 5"
-        host.start()
-    fourth = cluster.add_host().start()
-    follow_advice(first, "add", fourth)
-    cluster.wait_for_voters()
-    wait_until_readable(cluster, messages | write(cluster, fourth))

@@ -1,14 +1,14 @@
-"""Replacements after what real clients cause: a default topic, and snapshots. They run on the double."""
+"""Replacements after what real clients cause: snapshots, and topics with one replica. They run on the double."""
 
 import json
 
 import pytest
 import test_chronik_replacement
-from chronik_clients import DEFAULT_TOPIC, ENTRIES_PER_SNAPSHOT
-from chronik_steps import node_id, wait_for_status
+from chronik_clients import ENTRIES_PER_SNAPSHOT
+from chronik_steps import node_id, runs, wait_for_status
 from hosts import eventually
-from test_chronik import HEALTHY, follow_advice
-from test_chronik_replacement import TAKEOVER, expect_replacement, expect_wait, runs, start_at_address_of
+from test_chronik import follow_advice
+from test_chronik_replacement import TAKEOVER, expect_replacement, expect_wait, start_at_address_of
 
 pytestmark = pytest.mark.nightly
 
@@ -17,34 +17,23 @@ new_double = test_chronik_replacement.new_double
 SNAPSHOT = "/var/lib/chronik/catalog-raft/stored-snapshot"
 
 
-def test_empty_default_topic_blocks_neither_a_turn_nor_a_replacement(new_double):
+def test_topic_with_one_replica_is_protected_until_it_is_deleted(new_double):
     double = new_double()
-    old, second, _ = double.bootstrap(has_default_topic=True)
+    old, second, _ = double.bootstrap()
 
-    second.check("chronik-agent maintenance restart")
-    eventually(lambda: DEFAULT_TOPIC not in wait_for_status(second, HEALTHY))
-    new = start_at_address_of(double, old)
-
-    expect_replacement(double, new)
-
-
-def test_default_topic_with_a_message_is_protected_until_it_is_deleted(new_double):
-    double = new_double()
-    old, second, _ = double.bootstrap(has_default_topic=True)
-
-    assert double.post(old, "write", {"topic": DEFAULT_TOPIC, "number": 0})
-    wait_for_status(second, f"{old} holds the only copy of partition 0", "A topic with one replica")
+    assert double.post(old, "topics", {"names": ["single"], "replication_factor": 1})
+    wait_for_status(second, f"{old} holds the only copy of partition", "A topic with one replica")
     assert "--i-will-lose-data" in old.run("chronik-agent maintenance acquire").text
     new = start_at_address_of(double, old)
-    expect_wait(double, second, f"partition 0 of topic {DEFAULT_TOPIC} does not have 3 replicas")
+    expect_wait(double, second, "of topic single does not have 3 replicas")
 
-    assert double.post(second, "delete", {"topic": DEFAULT_TOPIC})
+    assert double.post(second, "delete", {"topic": "single"})
     expect_replacement(double, new)
 
 
 def test_leader_that_has_moved_since_the_last_snapshot_admits_a_new_server(new_double):
     double = new_double()
-    first, second, third = double.bootstrap(has_default_topic=True)
+    first, second, third = double.bootstrap()
 
     first = refresh(double, first)
     assert double.post(third, "commit", {"count": ENTRIES_PER_SNAPSHOT})

@@ -6,11 +6,10 @@ from contextlib import closing
 import pytest
 import test_containers
 from aws_double import REGION
-from chronik_clients import ENTRIES_PER_SNAPSHOT, CommittingConsumer, ask_double, make_first_contact
+from chronik_clients import ENTRIES_PER_SNAPSHOT, CommittingConsumer
 from containers import remove_containers
 from installation import on_each
-from kinds.chronik import TOPIC
-from test_containers import SERVER, guide, wait_for_status
+from test_containers import guide, wait_for_status
 
 pytestmark = [pytest.mark.nightly, *test_containers.pytestmark]
 
@@ -21,12 +20,7 @@ images = test_containers.images
 
 
 @pytest.fixture(autouse=True)
-def current_version(deployment, request):
-    if deployment.has_one_copy:
-        pytest.skip("needs Chronik 2.20.5 or later")
-    if not SERVER:
-        request.node.user_properties[:] = [("ran the double;", "NOT TESTED: librdkafka, which needs CHRONIK_SERVER")]
-
+def real_timers(deployment):
     # The double's timers run at Chronik's speed, because the restarts compete with them.
     (deployment.double / "period").write_text("30")
 
@@ -40,12 +34,11 @@ def test_every_instance_is_replaced_twice_without_a_command(deployment, aws, rec
     on_each(founders, lambda host: host.check(guide("## EC2 instances")))
     wait_until_healthy(cluster)
 
-    make_first_contact(first)
     deployment.create_topic(first)
-    producer = start_producer(cluster)
+    producer = cluster.start_writer()
     wait_until_healthy(cluster)
 
-    with closing(CommittingConsumer(cluster, is_real=bool(SERVER))) as consumer:
+    with closing(CommittingConsumer(cluster)) as consumer:
         record_property("first_refresh_s", refresh(deployment, aws, [producer, consumer]))
         # The servers now store a snapshot with the addresses that the second refresh gives up.
         consumer.commit_quickly(ENTRIES_PER_SNAPSHOT)
@@ -63,7 +56,7 @@ def test_running_cluster_can_opt_in(deployment, aws):
     on_each(hosts, lambda host: host.check(guide("## EC2 instances")))
     wait_until_healthy(cluster)
     deployment.create_topic(survivor)
-    producer = start_producer(cluster)
+    producer = cluster.start_writer()
 
     for host in hosts:
         host.check(guide("### Replace instances automatically"))
@@ -113,11 +106,3 @@ def terminate(aws, host):
     remove_containers(host)
     host.destroy()
     aws.client("ec2").terminate_instances(InstanceIds=[host.instance_id])
-
-
-def start_producer(cluster):
-    """Writes with acks=all until the test verifies the messages."""
-    if not SERVER:
-        cluster.kind.write = lambda server, number: ask_double(server, "write", {"topic": TOPIC, "number": number})
-        cluster.kind.read = lambda server: set(ask_double(server, f"read/{TOPIC}")["numbers"])
-    return cluster.start_writer()

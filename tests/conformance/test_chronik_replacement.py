@@ -1,10 +1,10 @@
-"""`--auto-replace` with a second fault at each step, and replacements on an unknown version. They run on the double."""
+"""`--auto-replace` with a second fault at each step, and replacements on a newer version. They run on the double."""
 
 import json
 import shutil
 
 import pytest
-from chronik_steps import install_double, node_id, wait_for_status
+from chronik_steps import install_double, node_id, runs, wait_for_problem, wait_for_status
 from hosts import consistently, eventually
 from test_chronik import HEALTHY, Double, follow_advice
 
@@ -230,9 +230,27 @@ def test_status_says_in_advance_what_would_prevent_a_replacement(new_double):
     wait_for_status(first, "partition 0 of topic pairs does not have 3 replicas")
 
 
-def test_unknown_version_is_replaced_only_with_consent(new_double):
-    double = new_double(version="2.21.0")
+@pytest.mark.parametrize(("version", "controls"), [("2.99.0", []), ("2.23.11", ["sasl"])])
+def test_comparison_or_a_known_version_allows_a_replacement(new_double, version, controls):
+    double = new_double(version=version)
+    for control in controls:
+        set_for_all(double, control)
     old, second, _ = double.bootstrap()
+    eventually(lambda: "unsupported_version" not in second.problems())
+
+    new = start_at_address_of(double, old)
+
+    expect_replacement(double, new)
+
+
+@pytest.mark.parametrize("obstacle", ["sasl", "layout"])
+def test_newer_version_whose_copies_cannot_be_compared_is_replaced_only_with_consent(new_double, obstacle):
+    double = new_double(version="2.99.0")
+    set_for_all(double, obstacle)
+    old, second, _ = sorted(double.cluster.bootstrap(), key=node_id)
+    double.write(second)
+    wait_for_problem(second, "unsupported_version")
+    double.wait_for_tolerance(second, 1)
 
     new = start_at_address_of(double, old)
     expect_wait(double, second, f"voters replace {old} --i-will-lose-data")
@@ -243,7 +261,7 @@ def test_unknown_version_is_replaced_only_with_consent(new_double):
 
 @pytest.mark.parametrize("number", [1, 4])
 def test_exec_follows_a_change_made_with_chroniks_own_api(new_double, number):
-    double = new_double(flags="", version="2.21.0")
+    double = new_double(flags="", version="2.99.0")
     old, second, _ = double.bootstrap()
     old.destroy()
     new = double.cluster.add_host().start()
@@ -256,6 +274,11 @@ def test_exec_follows_a_change_made_with_chroniks_own_api(new_double, number):
     eventually(lambda: runs(new))
     assert node_id(new) == number
     wait_for_status(second, "3 of 3 voters are alive")
+
+
+def set_for_all(double, control):
+    for number in (1, 2, 3):
+        double.set(f"{number}.{control}")
 
 
 def start_at_address_of(double, old):
@@ -282,10 +305,6 @@ def expect_replacement(double, new, changes=TAKEOVER):
 def wait_for_second_start(host):
     eventually(lambda: "pauses for a few seconds" in host.log("server"))
     eventually(lambda: runs(host))
-
-
-def runs(host):
-    return host.run("curl -fsS -m 5 localhost:6092/health").ok
 
 
 def admin(host, route, **body):

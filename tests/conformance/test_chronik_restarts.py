@@ -3,7 +3,7 @@
 import re
 
 import pytest
-from chronik_steps import install_double, leaders, node_id, wait_for_status
+from chronik_steps import install_double, leaders, node_id, runs, wait_for_problem, wait_for_status
 from hosts import consistently, eventually
 from test_chronik import HEALTHY, Double, follow_advice
 
@@ -64,18 +64,37 @@ def test_automatic_restarts_wait_for_faults_and_outlast_returned_leaderships(dou
     double.verify(new)
 
 
-def test_unknown_version_is_not_restarted_automatically(double):
+def test_newer_version_whose_copy_cannot_be_compared_is_not_restarted_automatically(double):
     old, second, third = double.bootstrap()
     new = replace(double, old, second)
     wait_for_status(new, f"maintenance restart` on {third}")
     before = launches([second])
 
     double.set("3.version", "2.99.0")
+    double.set("3.sasl")
     third.check("chronik-agent maintenance restart")
+    wait_for_problem(second, "unsupported_version")
     restart_agents([second], " --auto-replace")
 
     wait_for_status(new, "because it does not apply to every server's version")
     consistently(lambda: launches([second]) == before, 10)
+
+
+def test_only_the_first_start_waits_for_a_reassignment(double):
+    double.cluster.agent_flags = "--auto-replace --replace-failed 5s"
+    old, *survivors = double.bootstrap()
+    before = launches(survivors)
+
+    old.stop()
+    old.destroy()
+    new = double.cluster.add_host().start()
+    eventually(lambda: double.lines("changes") == ["-1", "1"])
+    consistently(lambda: not runs(new), 25)
+
+    eventually(lambda: "must restart once" in new.log("server"))
+    eventually(lambda: launches(survivors) != before, 33)
+    wait_for_status(new, HEALTHY)
+    double.verify(new)
 
 
 def test_second_failure_needs_a_restart_first(double):

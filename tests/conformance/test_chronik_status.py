@@ -1,4 +1,4 @@
-"""What `status` and `exec` say about a failed server of a current Chronik, which is the double."""
+"""What `status` and `exec` say about a failed server of Chronik, which is the double."""
 
 import re
 

@@ -1,4 +1,4 @@
-"""Follows docs/how-to/chronik.md with podman and moto. Without CHRONIK_SERVER, a double runs and takes no messages."""
+"""Follows docs/how-to/chronik.md with podman and moto. Without CHRONIK_SERVER, the double runs."""
 
 import json
 import os
@@ -6,7 +6,6 @@ import re
 import shlex
 import shutil
 import tempfile
-import time
 from pathlib import Path
 from string import Template
 from types import SimpleNamespace
@@ -48,11 +47,10 @@ def images():
 
 @pytest.fixture
 def deployment(images, new_cluster, tmp_path, monkeypatch, request):
-    """The parameter is the double's version. A real server has its own."""
     if not SERVER:
         install_double(tmp_path, monkeypatch)
-        request.node.user_properties.append(("ran the double;", "NOT TESTED: messages, which need CHRONIK_SERVER"))
-    deployment = Deployment(new_cluster("chronik"), images, getattr(request, "param", CURRENT))
+        request.node.user_properties.append(("ran the double;", "NOT TESTED: librdkafka, which needs CHRONIK_SERVER"))
+    deployment = Deployment(new_cluster("chronik"), images)
     yield deployment
     on_each(deployment.cluster.hosts, remove_containers)
 
@@ -68,15 +66,12 @@ def aws(deployment):
 class Deployment:
     """Hosts that run containers, and share the `.env` that the guide creates."""
 
-    def __init__(self, cluster, images, double_version):
+    def __init__(self, cluster, images):
         self.cluster, self.images, self.env_file, self.written = cluster, images, None, set()
-        self.has_one_copy = cluster.kind.version < (2, 12) if SERVER else double_version == "2.10.4"
         self.double = cluster.dir / "double"
         self.double.mkdir()
-        for name, text in (("leader", "1"), ("changes", ""), ("topics", ""), ("version", double_version)):
-            (self.double / name).write_text(text)
-        for path in (self.double, *self.double.iterdir()):
-            path.chmod(0o777)
+        self.double.chmod(0o777)
+        (self.double / "version").write_text(CURRENT)
 
     def add_host(self, compose_file=None, **environment):
         host = self.cluster.add_host()
@@ -107,12 +102,8 @@ class Deployment:
         return host
 
     def create_topic(self, server):
-        if not SERVER and self.has_one_copy:
-            (self.double / "topics").write_text(f"{TOPIC} 1 2 3\n")
-            return
         if not SERVER:
-            request = f"--json '{json.dumps({'names': [TOPIC]})}' {server.ip}:6092/double/topics"
-            eventually(lambda: shell(f"curl -fsS -m 10 --noproxy '*' {request}"))
+            eventually(lambda: self.cluster.kind.ask_double(server, "topics", {"names": [TOPIC]}))
             return
         client = AdminClient(self.cluster.kind.settings(server))
         client.create_topics([NewTopic(TOPIC, PARTITIONS, 3)])
@@ -124,7 +115,7 @@ class Deployment:
         eventually(check, errors=self.cluster.kind.errors)
 
     def produce(self, server):
-        for number in range(12) if SERVER else ():
+        for number in range(12):
             eventually(lambda n=number: self.cluster.kind.write(server, n), errors=self.cluster.kind.errors)
             self.written.add(number)
 
@@ -134,8 +125,7 @@ class Deployment:
         def check():
             assert self.cluster.kind.read(server) == self.written
 
-        if SERVER:
-            eventually(check, errors=self.cluster.kind.errors)
+        eventually(check, errors=self.cluster.kind.errors)
 
 
 def guide(heading):
@@ -149,22 +139,10 @@ def ask(host, agent, command):
 
 def wait_for_voters(agents, names):
     """Waits until each agent, a host and a container, sees exactly these servers up. Returns their node ids."""
-    hung_since = {}
-
-    def poll(host, agent):
-        # The documented remedy for a defect of Chronik 2.10.
-        if "probably hung" not in json.dumps(ask(host, agent, "self")):
-            hung_since.pop((host, agent), None)
-        elif time.monotonic() - hung_since.setdefault((host, agent), time.monotonic()) > 30:
-            print(f"restarting the hung server of {host} {agent}")
-            server = agent.replace("agent", "chronik")
-            host.check(f"podman stop --time 0 {server} && podman start {server}")
-            del hung_since[host, agent]
-        return ask(host, agent, "voters")
 
     def check():
         node_ids = []
-        for voters in [poll(*agent) for agent in agents]:
+        for voters in [ask(*agent, "voters") for agent in agents]:
             assert sorted((it["name"] or "", it["up"]) for it in voters["members"]) == [(name, True) for name in names]
             assert voters["leader"]
             node_ids.append({it["name"]: it["member"] for it in voters["members"]})
@@ -245,11 +223,7 @@ def check_status_page(host):
 
 
 @pytest.mark.needs("socat")
-@pytest.mark.parametrize(
-    "deployment",
-    [pytest.param("real" if SERVER else "2.10.4", marks=pytest.mark.smoke), *([] if SERVER else [CURRENT])],
-    indirect=True,
-)
+@pytest.mark.smoke
 def test_tagged_instances(deployment, aws):
     hosts = [deployment.launch(aws, "deploy/aws/chronik-host.yaml", AWS_REGION=REGION) for _ in range(3)]
     on_each(hosts, lambda host: host.check(guide("## EC2 instances")))
@@ -263,29 +237,22 @@ def test_tagged_instances(deployment, aws):
 
     leader = ask(hosts[0], agent, "voters")["leader"]["name"]
     survivor, other, lost = sorted(hosts, key=lambda host: host.name != leader)
-    if deployment.has_one_copy:
-        text = wait_for_status(survivor, rf"{lost} holds the only copy of ((?:partition \d+ of topic {TOPIC}(?:, )?)+)")
-        partitions = [int(number) for number in re.findall(r"partition (\d+)", text)]
     lost.network(up=False)
     remove_containers(lost)
     lost.destroy()
     aws.client("ec2").terminate_instances(InstanceIds=[lost.instance_id])
     new = deployment.launch(aws, "deploy/aws/chronik-host.yaml", address=lost.ip, AWS_REGION=REGION)
     new.check(guide("## EC2 instances"))
-    # The guide's installation replaces a host by itself, unless that loses the only copy of a partition.
-    if deployment.has_one_copy:
-        wait_for_status(survivor, f"`chronik-agent (voters replace {lost} [^`]*)`")
-        # The command would wait for the new server, which may hang until `wait_for_voters` restarts it.
-        replace = guide("### Replace an instance").replace("host-3", lost.name).strip()
-        eventually(lambda: f"of {lost}: done" in survivor.run(f"{replace} --timeout 20s").text)
+    # The guide's installation replaces a host by itself.
     node_ids[new.name] = node_ids.pop(lost.name)
     assert wait_for_voters([(host, agent) for host in (survivor, other, new)], sorted(node_ids)) == node_ids
-    # A version that replicates also reassigns its partitions in a replacement, which can cost any message.
-    if deployment.has_one_copy:
-        deployment.written = {number for number in deployment.written if number % PARTITIONS not in partitions}
-        assert deployment.written or not SERVER
-        deployment.consume(new)
     wait_for_status(new, "(HEALTHY): ")
+    deployment.consume(new)
+
+    # A container's stop reaches only `exec`, which must not pass the signal on.
+    new.check("podman stop chronik-stream_chronik_1")
+    assert new.check("podman inspect --format '{{.State.ExitCode}}' chronik-stream_chronik_1") == "0\n"
+    assert "Received SIG" not in new.check("podman logs chronik-stream_chronik_1 2>&1")
 
 
 def wait_for_status(host, pattern):
@@ -314,7 +281,7 @@ def ecs_task(directory):
 
 
 @pytest.mark.needs("envsubst")
-@pytest.mark.parametrize("expected", ["2.10.4", CURRENT, "2.19.2"])
+@pytest.mark.parametrize("expected", ["2.20.7", CURRENT])
 def test_recipes_keep_the_clusters_version(tmp_path, expected):
     (tmp_path / ".env").write_text(f"GOSSIP_KEY=a\nCHRONIK_ADMIN_API_KEY=b\nCHRONIK_VERSION={expected}\n")
     recipes = [json.dumps(ecs_task(tmp_path))]
@@ -334,7 +301,7 @@ def test_recipes_demand_a_version(tmp_path):
     for file in ("deploy/chronik/compose.yaml", "deploy/aws/chronik-host.yaml"):
         shutil.copy(REPO / file, tmp_path / "compose.yaml")
         refusal = shell(f"cd {tmp_path} && ! env -u CHRONIK_VERSION {PODMAN_COMPOSE} config 2>&1")
-        assert f"as {CURRENT} for a new cluster, or 2.10.4" in refusal
+        assert f"as {CURRENT} for a new cluster" in refusal
 
 
 @pytest.mark.needs("envsubst")

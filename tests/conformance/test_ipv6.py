@@ -35,7 +35,6 @@ def test_chronik_forms_and_takes_messages_over_ipv6(new_cluster):
     # A Kafka client goes on to the advertised addresses.
     shell("ip addr add fd00::fe/64 dev br0 nodad")
     first, *_ = [add_host(cluster).start() for _ in range(3)]
-    cluster.kind.wait_for_start(lambda host: (host.kill("server"), host.start("server")))
     cluster.wait_for_voters()
     assert all(it["address"].startswith("[fd00::") for it in first.api("/v1/voters")["members"])
     eventually(lambda: cluster.kind.write(first, 0), errors=cluster.kind.errors)

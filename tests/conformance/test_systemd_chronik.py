@@ -28,11 +28,6 @@ def state(host):
     return host.check(f"{files}; systemctl show --property MainPID chronik-agent chronik")
 
 
-def wait_for_voters(cluster):
-    cluster.kind.wait_for_start(lambda host: host.check("systemctl kill -s KILL chronik"))
-    cluster.wait_for_voters()
-
-
 def boot_with_chronik(cluster):
     server, program = Path(os.environ["CHRONIK_SERVER"]), "/usr/local/bin/chronik-server"
     if not image_archive(server):
@@ -80,7 +75,7 @@ def test_tagged_instances_become_a_cluster(package, new_cluster):
 
         outputs = on_each(hosts, lambda host: host.check("/srv/user-data"))
         assert outputs == [guide("## Launch the instances", "text")] * 3
-        wait_for_voters(cluster)
+        cluster.wait_for_voters()
         (cluster.kind.secret,) = {host.check(f"cat {ADMIN_KEY}") for host in hosts}
         cluster.kind.initialize()
         for number in range(6):
@@ -107,10 +102,17 @@ def test_tagged_instances_become_a_cluster(package, new_cluster):
         last.check(f"echo {'0' * 64} >{ADMIN_KEY}")
         eventually(lambda: first.problems().get("secrets_differ", {}).get("node") == last.name)
         assert last.check(f"rm {ADMIN_KEY}; /srv/user-data >&2; cat {ADMIN_KEY}") == cluster.kind.secret
-        wait_for_voters(cluster)
+        cluster.wait_for_voters()
+
+        # systemd signals only `exec`, because Chronik's own stop can lose messages.
+        first.check("chronik-agent maintenance run -- systemctl restart chronik")
+        journal = first.check("journalctl --unit chronik")
+        assert "Deactivated successfully" in journal and "Received SIG" not in journal, journal
+        assert first.check("systemctl show --value --property KillMode chronik") == "mixed\n"
+        cluster.wait_for_voters()
 
         follower = next(host for host in hosts[:2] if host.name != host.api("/v1/voters")["leader"]["name"])
         boot = follower.boot_id()
         follower.run("systemctl reboot")
         eventually(lambda: follower.boot_id() != boot)
-        wait_for_voters(cluster)
+        cluster.wait_for_voters()
