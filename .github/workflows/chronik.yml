@@ -19,7 +19,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        version: [2.20.7, 2.10.4]
+        version: [2.23.11, 2.20.7]
     uses: ./.github/workflows/debian.yml
     with:
       command: |
@@ -27,12 +27,13 @@ jobs:
         apt-get install -y --no-install-recommends podman python3-venv runc
         cargo test --workspace --locked --test all --no-run
         export CHRONIK_SERVER=ghcr.io/lspecian/chronik-stream:${{ matrix.version }}
-        tests/run --conformance test_chronik.py test_chronik_2_10.py -k real
+        tests/run --conformance -n 3 test_chronik.py test_chronik_messages.py test_chronik_versions.py \
+          test_chronik_unattended_restarts.py -k 'not double'
       cache: smoke
       timeout-minutes: 100
 
-  # Two instance refreshes at new addresses, after a first contact by kafka-python, beside a consumer that commits offsets.
-  # Without CHRONIK_SERVER, the same test runs on the double. Chronik 2.10 has no automatic replacement.
+  # Two instance refreshes at new addresses, beside a consumer that commits offsets.
+  # Without CHRONIK_SERVER, the same test runs on the double.
   chronik-replacement:
     name: Automatic replacement on Chronik's image
     uses: ./.github/workflows/debian.yml
@@ -42,7 +43,7 @@ jobs:
         apt-get install -y --no-install-recommends buildah iptables netavark podman python3-venv runc
         tests/scripts/venv .ci
         cargo test --workspace --locked --test all --no-run
-        export CHRONIK_SERVER=ghcr.io/lspecian/chronik-stream:2.20.7
+        export CHRONIK_SERVER=ghcr.io/lspecian/chronik-stream:2.23.11
         tests/run --conformance test_chronik_instance_refresh.py
       cache: smoke
       timeout-minutes: 100
