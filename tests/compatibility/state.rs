@@ -24,7 +24,7 @@ use crate::support::{
 const TIMEOUT: Duration = Duration::from_secs(60);
 const FIXTURES: &str = "state/keyed-record-1";
 /// The release that an agent can be rolled back to. It refuses a record with an unknown field.
-const ROLLBACK_RELEASE: &str = "fb0891ba";
+const ROLLBACK_RELEASE: &str = "d6153c1f";
 const HEADER: &str = "chronik-agent keyed record 1 sha256 ";
 /// The gossip addresses in the fixtures. `cluster::loopback` never returns them.
 const RECORDED_ADDRS: [&str; 4] = [
