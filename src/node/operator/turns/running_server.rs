@@ -8,6 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use chronik_core::shared_state::server_start::CopyDoubt;
 use chronik_rules::planner::ServerStart;
 
 use crate::api::server_launch::LaunchReport;
@@ -128,9 +129,14 @@ impl RunningServer {
         }
 
         let are_peers_known = self.are_peers_reported || self.has_run_for(FIRST_REPORT_TIME, now);
-        // The last report counts however old it is, because `exec` may only be late.
-        let report = self.launch.as_ref().map(|(_, report)| report);
-        let may_be_joining = !self.are_peers_reported || report.is_some_and(|it| it.is_joining);
+        // Only a report since the last stop describes this process. It counts however old it is, because `exec` may
+        // only be late.
+        let (may_be_joining, copy_doubt) = match &self.launch {
+            Some((_, report)) if self.are_peers_reported => {
+                (report.is_joining, report.copy_doubt.clone())
+            }
+            Some(_) | None => (true, (!are_peers_known).then_some(CopyDoubt::Uncompared)),
+        };
         Some(ServerStart {
             peers: are_peers_known.then(|| self.peers.clone()),
             is_settling: may_be_joining && !self.has_run_for(SETTLE_TIME, now),
@@ -138,7 +144,7 @@ impl RunningServer {
             needs_consent: self.poll.needs_consent,
             is_automatic: self.poll.has_auto_replace,
             hold: self.hold(is_maintenance, now).map(|hold| hold.to_string()),
-            copy_doubt: report.and_then(|report| report.copy_doubt.clone()),
+            copy_doubt,
         })
     }
 
@@ -308,6 +314,22 @@ mod tests {
         assert!(is_settling_after(2, true, SETTLE_TIME));
         assert!(!is_settling_after(2, true, 2 * SETTLE_TIME));
         assert!(!is_settling_after(3, false, 2 * SETTLE_TIME));
+    }
+
+    #[test]
+    fn comparison_of_an_earlier_process_does_not_count() {
+        let now = now();
+        let mut server = RunningServer::default();
+        server.handle_report(launch(1), now);
+        server.handle_poll(poll("a:1"), now);
+        assert_eq!(server.describe(false, now).unwrap().copy_doubt, None);
+
+        server.handle_stop();
+        server.handle_poll(poll("a:1"), now);
+
+        let doubt_at = |time| server.describe(false, time).unwrap().copy_doubt;
+        assert_eq!(doubt_at(now), Some(CopyDoubt::Uncompared));
+        assert_eq!(doubt_at(now + FIRST_REPORT_TIME), None, "it has no `exec`");
     }
 
     fn launch(id: u32) -> LaunchReport {

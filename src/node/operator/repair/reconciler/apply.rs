@@ -480,6 +480,12 @@ impl ChangeApplier {
         }
 
         let result = self.apply(planned, observation, poll).await;
+        // The preparation can take hours, and is no failure.
+        if let Err(error) = &result
+            && matches!(error.fault, Fault::NotReady(_))
+        {
+            return result;
+        }
         self.record_attempt(step, &result, started);
         let Err(error) = result else {
             tracing::info!(server, "{change}: done");
