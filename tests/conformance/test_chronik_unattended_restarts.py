@@ -34,6 +34,20 @@ def test_hung_server_is_restarted(new_servers):
     servers.verify(third)
 
 
+def test_slow_server_keeps_running(new_servers):
+    servers = new_servers()
+    *_, third = servers.bootstrap()
+    pid = server_pid(third)
+
+    for _ in range(PATIENCE // 5):
+        hang(third)
+        consistently(lambda: server_pid(third) == pid, 5)
+        os.kill(pid, signal.SIGCONT)
+        subjects(third)
+
+    assert server_pid(third) == pid
+
+
 def test_hung_server_is_kept_in_maintenance_mode_and_while_the_others_have_no_leader(new_servers):
     servers = new_servers()
     first, second, third = servers.bootstrap()

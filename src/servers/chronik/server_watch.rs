@@ -14,10 +14,11 @@ use crate::{
 
 const STARTUP_INTERVAL: Duration = Duration::from_millis(250);
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The unanswered probes in a row that last as long as a failover, by which time the others have given the server up.
-/// They are counted instead of timed, so that a pause of the whole host is no hang.
-const HANG_PROBES: u128 =
-    FAILOVER_TIME.as_millis() / (PROBE_TIMEOUT.as_millis() + INTERVAL.as_millis());
+/// A server hangs once this many probes in a row are unanswered. They are counted instead of timed, so that a pause of the
+/// whole host is no hang.
+const HANG_PROBES: u64 = 3;
+/// Together they last as long as a failover. An overloaded server answers within this time, and keeps running.
+const HANG_PROBE_TIMEOUT: Duration = Duration::from_secs(FAILOVER_TIME.as_secs() / HANG_PROBES);
 
 pub(super) struct ServerWatch {
     pub(super) copy: CopyCheck,
@@ -53,7 +54,7 @@ impl ServerWatch {
         let local = &self.copy.local;
         let mut unanswered = 0;
         loop {
-            let health = local.health(PROBE_TIMEOUT).await;
+            let health = local.health(HANG_PROBE_TIMEOUT).await;
             let is_silent = health.is_err_and(|error| matches!(error.fault, Fault::Silent(_)));
             unanswered = if is_silent { unanswered + 1 } else { 0 };
 
