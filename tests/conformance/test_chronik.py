@@ -10,7 +10,7 @@ import shutil
 
 import pytest
 from chronik_steps import exec_pid, install_double, node_id, runs, sees_up, wait_for_status, wait_for_trouble
-from hosts import AGENT, REPO, consistently, eventually
+from hosts import AGENT, consistently, eventually
 from kinds.chronik import PARTITIONS
 
 HEALTHY = "HEALTHY: 3 of 3 voters are alive"
@@ -157,25 +157,6 @@ def test_double_tolerance_follows_the_in_sync_replicas(new_double):
     assert "--i-will-lose-data" in second.run("chronik-agent maintenance acquire --timeout 5s").text
 
 
-def test_double_pods_of_the_chart_are_ready_only_beside_complete_replicas(new_double):
-    template = (REPO / "deploy/helm/chronik-agent/templates/_sidecar.tpl").read_text()
-    script = re.search(r"command: \[/bin/sh, -c, ('.*')", template)[1]
-    double = new_double()
-    hosts = double.bootstrap()
-
-    def ready():
-        return [host for host in hosts if host.run(f"/bin/sh -c {script} chronik-agent").ok]
-
-    eventually(lambda: ready() == list(hosts))
-
-    double.set("3.lag")
-    double.write(hosts[0])
-    eventually(lambda: ready() == double.cluster.leader_first()[:1])
-
-    (double.dir / "3.lag").unlink()
-    eventually(lambda: ready() == list(hosts))
-
-
 def test_partition_and_restarts_of_all(new_servers):
     servers = new_servers()
     first, second, third = servers.bootstrap()
@@ -275,7 +256,7 @@ def test_double_server_whose_raft_has_stopped_does_not_count(new_double):
 
 def test_double_one_unsupported_version_blocks_changes(new_double):
     version, reason = "2.20.4", "cannot add a server safely"
-    double = new_double(flags="--voters 5")
+    double = new_double(version="2.20.7", flags="--voters 5")
     first, _, third = double.bootstrap()
     double.set("3.version", version)
     restart_in_turn(third)

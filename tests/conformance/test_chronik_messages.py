@@ -154,6 +154,11 @@ def test_double_gap_from_a_sigterm_to_the_server_itself_is_found(new_double):
 
     expect_gap(double, host, other)
 
+    # The gap does not end with the reports about it.
+    host.drop("tcp dport 7946")
+    host.drop("tcp sport 7946")
+    consistently(lambda: other.health() != "healthy", 20)
+
 
 @pytest.mark.nightly
 def test_double_gap_that_appears_in_a_running_server_is_found(new_double):

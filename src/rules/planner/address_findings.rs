@@ -37,17 +37,24 @@ pub(super) fn findings(guard: &TurnGuard<'_>) -> Vec<Finding> {
 }
 
 fn finding(guard: &TurnGuard<'_>, id: &ServerId, voter: &ClusterMemberEntry) -> Option<Finding> {
-    let start = guard.start(voter)?;
     let name = voter.name.as_str();
-    let Some(peers) = &start.peers else {
+    let unconfirmed = || {
         let message = format!("{name} has not reported how its server was started");
         let fix = Some("wait a few seconds");
-        return Some(Finding::problem(
-            &Code::HealthUnconfirmed,
-            Some(name),
-            message,
-            fix,
-        ));
+        Finding::problem(&Code::HealthUnconfirmed, Some(name), message, fix)
+    };
+
+    // Only the server's own agent knows its addresses, and whether its copy has a gap.
+    let observer = guard.observer;
+    let node = voter.node?;
+    let has_missed_survey = observer.inputs.is_active(node) && observer.host(node).is_none();
+    if observer.evidence.placement.is_pinned && voter.is_up() && has_missed_survey {
+        return Some(unconfirmed());
+    }
+
+    let start = guard.start(voter)?;
+    let Some(peers) = &start.peers else {
+        return Some(unconfirmed());
     };
 
     let mut moved = Vec::new();
@@ -72,7 +79,7 @@ fn finding(guard: &TurnGuard<'_>, id: &ServerId, voter: &ClusterMemberEntry) -> 
 
     let server = StaleServer {
         guard,
-        node: voter.node?,
+        node,
         name,
         start,
         moved,
