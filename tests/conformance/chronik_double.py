@@ -1266,7 +1266,8 @@ def run():
     gc.set_threshold(1_000_000)
     validate_config()
     stop_signals = {signal.SIGTERM, signal.SIGINT}
-    signal.pthread_sigmask(signal.SIG_BLOCK, stop_signals)
+    # A signal that the parent has blocked never arrives.
+    stop_signals -= signal.pthread_sigmask(signal.SIG_BLOCK, stop_signals)
     kafka_context, context = tls_context("CHRONIK_TLS"), tls_context("CHRONIK_TLS", "CHRONIK_API_TLS")
     store(CONTROL / f"{ME}.peers", {node: peer["raft"] for node, peer in PEERS.items()})
     raft, broker = Raft(), Broker()

@@ -87,6 +87,23 @@ def test_no_stop_by_exec_loses_a_message(new_servers, has_wrapper):
     assert GRACEFUL_STOP not in host.log("server")
 
 
+def test_running_server_is_safe_from_stop_signals_and_a_second_exec(new_servers):
+    servers = new_servers()
+    host, *_ = servers.bootstrap()
+    writer = servers.cluster.start_writer()
+    pid = server_pid(host)
+
+    # Ctrl-C and some supervisors signal the server as well as `exec`.
+    os.kill(pid, signal.SIGINT)
+    os.kill(pid, signal.SIGTERM)
+    second = host.run("chronik-agent exec --timeout 5s --attest /var/lib/chronik -- chronik-server start")
+
+    assert not second.ok and "Chronik already runs on this host" in second.text
+    assert server_pid(host) == pid and GRACEFUL_STOP not in host.log("server")
+    servers.wait_for_tolerance(host, 1)
+    writer.verify()
+
+
 def test_turn_ends_before_a_failover_to_a_follower_that_lags(new_servers):
     servers = new_servers(period="30")
     hosts = servers.bootstrap()
@@ -140,7 +157,10 @@ def test_copy_with_a_gap_does_not_count_until_it_is_replaced(new_servers):
 def test_double_gap_from_a_sigterm_to_the_server_itself_is_found(new_double):
     double = new_double()
     double.set("period", "30")
-    other, _, host = double.bootstrap()
+    host = double.cluster.add_host()
+    # The wrapper unblocks the signal.
+    host.edit("server", "-- chronik-server", "-- env --default-signal chronik-server")
+    other = next(it for it in double.bootstrap() if it is not host)
     partition = next(it["partition"] for it in partitions(host) if it["leader"] != node_id(host))
     writer = double.cluster.start_writer()
 

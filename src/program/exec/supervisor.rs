@@ -23,6 +23,7 @@ use chronik_node::api::server_launch::LaunchReport;
 use chronik_os::signals;
 use chronik_rules::disaster_recovery::Shutdown;
 use futures_util::future::{BoxFuture, select_all};
+use nix::sys::signal::{SIGINT, SIGTERM, SigSet, SigmaskHow};
 use rustix::{
     fs::{Access, access},
     param::linux_execfn,
@@ -160,7 +161,7 @@ pub(super) async fn run(
     // Under systemd, the child's readiness and watchdog messages are passed on, because it is not the main process.
     let relay = relay_notifications(notification_socket(&mut command)?);
     let server = Server {
-        child: tokio::process::Command::from(command).spawn()?,
+        child: spawn(command, is_stopped_by_kill)?,
         listeners,
         is_stopped_by_kill,
     };
@@ -171,6 +172,21 @@ pub(super) async fn run(
         never = relay => never,
         never = companion => never,
     }
+}
+
+/// A server that must be stopped by SIGKILL inherits SIGTERM and SIGINT as blocked. Ctrl-C and some supervisors send them to
+/// the whole process group.
+fn spawn(command: Command, is_stopped_by_kill: bool) -> io::Result<Child> {
+    let blocked = if is_stopped_by_kill {
+        SIGTERM | SIGINT
+    } else {
+        SigSet::empty()
+    };
+
+    let own_mask = blocked.thread_swap_mask(SigmaskHow::SIG_BLOCK)?;
+    let child = tokio::process::Command::from(command).spawn();
+    own_mask.thread_set_mask()?;
+    child
 }
 
 async fn run_companion(companion: Option<BoxFuture<'static, ()>>) -> ! {

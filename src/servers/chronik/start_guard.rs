@@ -51,6 +51,8 @@ const VERSION_TIMEOUT: Duration = Duration::from_secs(20);
 const MAX_TEXT_BYTES: usize = 64 << 10;
 /// How long an obstacle stands before it is checked again, which lists the partitions of every voter.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
+const ALREADY_RUNNING: &str =
+    "Chronik already runs on this host: stop this `exec`, or the one that has started it";
 
 #[derive(Debug)]
 pub(super) struct ChronikStartGuard {
@@ -105,6 +107,11 @@ impl ChronikStartGuard {
         &self,
         start: &ServerStart<'_>,
     ) -> Result<Option<Box<dyn StartStep>>, StartVeto> {
+        // Chronik opens its files before its ports, and does not lock them.
+        if self.api.health(PROBE_TIMEOUT).await.is_ok() {
+            return Err(Delayed.because(ALREADY_RUNNING).into());
+        }
+
         let dir = data_dir(start.dir, start.outputs, start.set);
         let launch = command_line(start.command, start.env);
         let installed = installed_version(&launch).await;

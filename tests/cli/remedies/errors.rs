@@ -53,6 +53,7 @@ fn coverage_table() -> Vec<(&'static str, MessageCoverage)> {
             Informational,
         ),
         ("has not reported data yet: see", Informational),
+        ("has not caught up since its start: see", Informational),
         (
             "this host is drained, and keeps its turn",
             Test("drained_server_keeps_the_turn_until_the_drain_is_cancelled"),
