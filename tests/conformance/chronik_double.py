@@ -629,6 +629,12 @@ class Disk:
             if int(file.stem.split("-")[0]) >= self.archived(len(log)):
                 file.unlink()
 
+    def readable(self, key, log):
+        """Returns `log` with a gap where an archived segment is missing."""
+        kept = {offset for file in (self.archive / key).glob("*.segment") for offset, _ in load(file, [])}
+        kept.update(range(self.archived(len(log)), len(log)))
+        return [message if offset in kept else [message[0], None, 0] for offset, message in enumerate(log)]
+
     def save_position(self, key, last_offset, epoch):
         store(self.positions / key / "end", [[last_offset, [epoch, None, 0]]])
 
@@ -1069,7 +1075,7 @@ def list_offsets(request):
         log = broker.logs.get(key, ())
         if timestamp in (LATEST, EARLIEST):
             return struct.pack(">hqq", 0, -1, len(log) if timestamp == LATEST else 0)
-        offset, found = first_message(log, timestamp=timestamp)
+        offset, found = first_message(broker.disk.readable(key, log), timestamp=timestamp)
         return struct.pack(">hqq", 0, found, offset)
 
     _replica_id = unpack(">i", request)

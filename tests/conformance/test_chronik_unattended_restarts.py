@@ -58,6 +58,8 @@ def test_hung_server_is_kept_in_maintenance_mode_and_while_the_others_have_no_le
 
     second.kill("server")
     eventually(lambda: servers.kind.admin(first, "status")["leader_id"] is None)
+    # `exec` looks at the others after each probe, which takes 11 s.
+    consistently(lambda: server_pid(third) == pid, 15)
     first.check("chronik-agent maintenance off")
     consistently(lambda: server_pid(third) == pid, PATIENCE)
 
