@@ -278,7 +278,12 @@ def test_one_command_recovers_from_a_spare_and_the_old_majority_stays_down(clust
     voters.pop().destroy()
     blank = cluster.add_host().start()
     eventually(lambda: f"the data of {spare}" in blank.run("chronik-agent backup restore").text)
-    result = blank.run(RESTORE)
+
+    def restore_once_the_voters_count_as_failed():
+        result = blank.run(RESTORE)
+        return "does not count as failed yet" not in result.text and result
+
+    result = eventually(restore_once_the_voters_count_as_failed)
     assert result.ok and "host-1 does not respond" in result.text, result.text
     blank.check("chronik-agent leave --for-good")
     blank.destroy()
