@@ -31,6 +31,22 @@ def test_topic_with_one_replica_is_protected_until_it_is_deleted(new_double):
     expect_replacement(double, new)
 
 
+def test_turn_beside_a_topic_with_one_replica_needs_consent(new_double):
+    double = new_double()
+    host, other, _ = double.bootstrap()
+    assert double.post(host, "topics", {"names": ["single"], "replication_factor": 1})
+    wait_for_status(other, f"{host} holds the only copy of partition")
+
+    refused = host.run("chronik-agent maintenance acquire")
+    assert not refused.ok and "--i-will-lose-data" in refused.text
+    host.check("chronik-agent maintenance acquire --i-will-lose-data")
+    host.check("chronik-agent maintenance release")
+
+    lock = """curl -fsS -H 'fleet-lock-protocol: true' -d '{"client_params":{"id":"a","group":"%s"}}' localhost:7947"""
+    assert "409" in host.run(lock % "default" + "/v1/pre-reboot").text
+    eventually(lambda: host.check(lock % "i-will-lose-data" + "/v1/pre-reboot"))
+
+
 def test_leader_that_has_moved_since_the_last_snapshot_admits_a_new_server(new_double):
     double = new_double()
     first, second, third = double.bootstrap()

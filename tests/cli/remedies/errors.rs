@@ -390,7 +390,7 @@ fn coverage_table() -> Vec<(&'static str, MessageCoverage)> {
         ),
         (
             "it runs in single-node mode",
-            Test("test_double_hang_and_unknown_replies"),
+            Test("test_double_unknown_replies_are_named"),
         ),
         (
             "the system account must list the agent's user",
@@ -402,7 +402,7 @@ fn coverage_table() -> Vec<(&'static str, MessageCoverage)> {
         ),
         (
             "`chronik-agent status` names that data",
-            Test("test_double_changes_need_consent"),
+            Test("test_turn_beside_a_topic_with_one_replica_needs_consent"),
         ),
         (
             "`chronik-agent bootstrap` there says why it cannot yet",
