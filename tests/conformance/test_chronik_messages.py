@@ -125,20 +125,24 @@ def test_turn_ends_before_a_failover_to_a_follower_that_lags(new_servers):
     servers.verify_copies()
 
 
-def test_copy_with_a_gap_does_not_count_until_it_is_replaced(new_servers):
+@pytest.mark.parametrize("has_earlier_log", [False, True])
+def test_copy_with_a_gap_does_not_count_until_it_is_replaced(new_servers, has_earlier_log):
     servers = new_servers(AUTOMATIC, period="30")
     other, _, host = servers.bootstrap()
     partition = next(it["partition"] for it in partitions(host) if it["leader"] != node_id(host))
+    if has_earlier_log:
+        host.check("chronik-agent maintenance restart")
 
     def delete_a_message():
+        """Chronik's shutdown leaves its gap before a log."""
         servers.write(other, [partition] * 3)
         servers.verify_copies()
         host.kill("server")
         try:
             # Chronik may just have begun another log.
             log = servers.kind.logs(host, partition)[-1]
-            *earlier, _, last = (record for _, record in records(log.read_bytes()))
-            log.write_bytes(b"".join([*earlier, last]))
+            _, second, *later = (record for _, record in records(log.read_bytes()))
+            log.write_bytes(b"".join([second, *later]))
         finally:
             servers.wait_for_tolerance(other, 0, "degraded")
             host.start()
