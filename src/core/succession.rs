@@ -116,7 +116,7 @@ const MAX_HELD_MESSAGES: usize = 256;
 pub struct SuccessionRecord {
     /// `None` while there is nothing to store about the agents' own list, as with a driver.
     pub list: Option<ListRecord>,
-    /// The voters' hosts, whoever lists the voters.
+    /// The voters' hosts. They are kept both with a driver and with seats.
     pub hosts: VoterHosts,
 }
 

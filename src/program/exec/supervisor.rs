@@ -310,7 +310,7 @@ impl Server {
         };
         let mut interruption = Ok(());
         if !self.is_stopped_by_kill {
-            // The wait ends early if the server exits or `exec` is told to stop.
+            // The wait ends early if the server exits or `exec` receives a stop signal.
             send_signal(&self.child, Signal::TERM);
             interruption = self.during(sleep(stop_timeout)).await;
         }

@@ -236,7 +236,7 @@ impl Findings<'_> {
         ))
     }
 
-    /// Names the data that the member's copy lacks for good.
+    /// Names the data that the member's copy permanently lacks.
     fn gap(&self, member: &ClusterMemberEntry) -> Option<Finding> {
         let Some(CopyDoubt::Gap(data)) = self.observer.copy_doubt(member) else {
             return None;
