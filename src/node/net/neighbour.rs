@@ -11,7 +11,7 @@ use chronik_core::gossip::Peer;
 use chronik_os::clock::now;
 use futures_util::{StreamExt as _, stream::BoxStream};
 use socket2::{SockRef, TcpKeepalive};
-use tokio::{io::AsyncReadExt as _, time::sleep};
+use tokio::{io::AsyncReadExt as _, net::TcpStream, time::sleep};
 
 use super::transport;
 
@@ -54,15 +54,32 @@ impl NeighbourConnection {
     }
 }
 
-/// Connects again and again, and yields at the end of each attempt.
+/// Connects again and again, and yields whenever the neighbour's process may have exited.
+///
+/// An exit closes the connection in order. A reset comes from a firewall, which may reject all packets for a moment
+/// longer, so the next attempt waits, and only its refusal counts.
 fn closings(to: SocketAddr, source: IpAddr) -> BoxStream<'static, ()> {
-    let attempt = move |delay: Duration| async move {
-        sleep(delay).await;
-        let began = now();
-        if let Err(error) = hold(to, source).await {
-            tracing::debug!(%to, %error, "the connection to the neighbour has failed");
+    let attempt = move |mut delay: Duration| async move {
+        loop {
+            sleep(delay).await;
+            let began = now();
+            let ending = match connect(to, source).await {
+                Ok(mut stream) => stream.read(&mut [0]).await.map(drop),
+                Err(error) => {
+                    tracing::debug!(%to, %error, "cannot connect to the neighbour");
+                    Ok(())
+                }
+            };
+
+            delay = next_delay(delay, began.elapsed());
+            match ending {
+                Ok(()) => return Some(((), delay)),
+                Err(error) => {
+                    tracing::debug!(%to, %error, "the connection to the neighbour is lost")
+                }
+            }
+            delay = delay.max(MIN_DELAY);
         }
-        Some(((), next_delay(delay, began.elapsed())))
     };
     futures_util::stream::unfold(Duration::ZERO, attempt).boxed()
 }
@@ -74,19 +91,41 @@ fn next_delay(delay: Duration, lasted: Duration) -> Duration {
     (delay * 2).clamp(MIN_DELAY, MAX_DELAY)
 }
 
-async fn hold(to: SocketAddr, source: IpAddr) -> io::Result<()> {
-    let mut stream = transport::connect(to, source).await?;
+async fn connect(to: SocketAddr, source: IpAddr) -> io::Result<TcpStream> {
+    let stream = transport::connect(to, source).await?;
     let socket = SockRef::from(&stream);
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEP_ALIVE_TIME))?;
     // The neighbour does not read from this connection, so only a reset frees it on both hosts.
     socket.set_linger(Some(Duration::ZERO))?;
-
-    stream.read(&mut [0]).await.map(drop)
+    Ok(stream)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn reset_is_followed_by_a_new_connection_and_only_a_close_is_reported() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let addr = listener.local_addr().unwrap();
+        let mut closings = closings(addr, addr.ip());
+
+        let while_open = tokio::time::timeout(Duration::from_millis(100), closings.next());
+        assert!(while_open.await.is_err());
+        let (first, _) = listener.accept().await.unwrap();
+        SockRef::from(&first)
+            .set_linger(Some(Duration::ZERO))
+            .unwrap();
+        drop(first);
+
+        let second = tokio::select! {
+            _ = closings.next() => panic!("the reset was reported"),
+            second = listener.accept() => second.unwrap(),
+        };
+
+        drop(second);
+        assert_eq!(closings.next().await, Some(()));
+    }
 
     #[test]
     fn delay_grows_while_connections_end_early() {
