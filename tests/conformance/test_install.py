@@ -193,7 +193,7 @@ def configure(host):
     """Edits the shipped configuration, and runs the agent with the command and the user of the installed unit."""
     config = host.path(CONFIG).read_text()
     config = re.sub("(?m)^retry-join = .*", 'retry-join = ["host-1,host-2,host-3"]', config)
-    config = re.sub("(?m)^server = .*", f'server = "etcd"\nencrypt-key-file = "{KEY}"', config)
+    config = f'bootstrap-expect = 3\nserver = "etcd"\nencrypt-key-file = "{KEY}"\n{config}'
     host.write(CONFIG, config)
     host.check(documented(GUIDE, "Then start the agent").splitlines()[0])
     unit = dict(re.findall(r"(?m)^(\w+)=(.*)", host.path(UNIT).read_text()))

@@ -38,9 +38,8 @@ fn example_config_is_accepted() {
         "cluster     chronik\nnode name   box\nrole        server\ngossip      127.0.0.1:0 over UDP and TCP\n\
          advertised  127.0.0.1:0 (the address that --bind names)\nhttp        http://127.0.0.1:7947\n\
          http token  none: changes need root or the agent's user\n\
-         state       {state}\nencryption  none: any host that can reach the gossip port can join\nprofile     lan\nbootstrap   once 3 servers are present, and every seed has answered\n\
-         endpoints   raft=:5001, kafka=:9092, wal=:9291\ntags        none\n\
-         server      chronik, queried at http://127.0.0.1:6092\n\
+         state       {state}\nencryption  none: any host that can reach the gossip port can join\nprofile     lan\nbootstrap   never: --bootstrap-expect is not set\n\
+         endpoints   none\ntags        none\n\
          seeds       provider=static addrs=node-1.example.com,node-2.example.com,node-3.example.com\n"
     );
     assert_eq!(output, CliOutput::succeeded(expected));
