@@ -237,7 +237,7 @@ fn check_prints_full_startup_plan() {
                     http        http://127.0.0.1:0, {socket}\nhttp token  none: changes need root or the agent's user\nstate       {UNUSED_STATE_DIR}\n\
                     encryption  none: any host that can reach the gossip port can join\nprofile     lan\n\
                     bootstrap   once 3 servers are present, and every seed has answered\nendpoints   raft=:5001\ntags        none\n\
-                    seeds       provider=static addrs=127.0.0.2:7946,127.0.0.3:9\n"
+                    seeds       provider=static addrs=127.0.0.3:9,127.0.0.2\n"
     );
     assert_eq!(checked.code, 0);
     assert_eq!(checked.stdout, expected);

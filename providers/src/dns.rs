@@ -193,6 +193,7 @@ fn into_seeds(found: Result<DnsLookupResult, Failure>) -> Result<Seeds, Discover
 
         coverage: found.coverage,
         lacks_ipv6: found.lacks_ipv6,
+        same_host: found.same_host,
         ..Seeds::default()
     };
     seeds.extend(found.addrs.into_iter().map(|found| found.addr));

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use crate::{
     address::{Address, Host},
     failure::Failure,
-    seeds::{Coverage, FailureKind, Seeds},
+    seeds::{Coverage, FailureKind, Seeds, dual_stack_host},
 };
 
 /// Maximum number of concurrent lookups. Each occupies one of the 512 threads in the runtime's blocking pool.
@@ -81,6 +81,8 @@ impl HostNameResolver {
         for (index, addr) in list.iter().enumerate() {
             let error = match answers.remove(&index) {
                 Some(Ok(addrs)) => {
+                    let host = dual_stack_host(addrs.iter().copied());
+                    found.same_host.extend(host);
                     found.addrs.extend(addrs);
                     continue;
                 }

@@ -26,6 +26,8 @@ pub struct Seeds {
     pub stopped: BTreeMap<SocketAddr, (String, SystemTime)>,
     /// True if a query for IPv6 addresses has failed. That reduces the coverage only for a caller that can reach them.
     pub lacks_ipv6: bool,
+    /// The addresses of each host that has several, unless `instances` shows that.
+    pub same_host: Vec<BTreeSet<SocketAddr>>,
 }
 
 /// How much of its source a poll has read, from best to worst.
@@ -63,6 +65,16 @@ impl Seeds {
             }
         }
     }
+}
+
+/// Returns the addresses of one name if they are those of one host: an IPv4 and an IPv6 address. A name with more may
+/// stand for several hosts.
+pub(crate) fn dual_stack_host(
+    addrs: impl Iterator<Item = SocketAddr>,
+) -> Option<BTreeSet<SocketAddr>> {
+    let addrs = BTreeSet::from_iter(addrs);
+    let ipv4 = addrs.iter().filter(|addr| addr.is_ipv4()).count();
+    (addrs.len() == 2 && ipv4 == 1).then_some(addrs)
 }
 
 /// The category of a failed poll, which tells the caller how to react.

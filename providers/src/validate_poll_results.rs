@@ -206,6 +206,7 @@ fn check(seeds: Seeds, reach: Reach) -> Result<Seeds, String> {
         launched,
         stopped,
         lacks_ipv6,
+        same_host,
     } = seeds;
     let listed = addrs.len();
 
@@ -272,6 +273,7 @@ fn check(seeds: Seeds, reach: Reach) -> Result<Seeds, String> {
         launched,
         stopped,
         lacks_ipv6,
+        same_host,
     })
 }
 

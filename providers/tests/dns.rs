@@ -517,7 +517,9 @@ async fn finds_both_families_of_a_host_and_of_an_srv_target() {
     ] {
         let found = discover_once(&server.spec(name)).await;
 
-        assert_eq!(found, Ok(seeds(&addrs, GOOD_TTL, NO_WARNINGS)), "{name}");
+        let mut expected = seeds(&addrs, GOOD_TTL, NO_WARNINGS);
+        expected.same_host = vec![expected.addrs.iter().copied().collect()];
+        assert_eq!(found, Ok(expected), "{name}");
     }
 }
 

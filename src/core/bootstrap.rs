@@ -817,8 +817,33 @@ impl Bootstrap {
 
     /// Returns true if any server has reported that it has data of a cluster, or runs in one.
     pub(crate) fn has_had_server(&self) -> bool {
-        let mut reports = self.paxos.replicated_state().reports.values();
-        reports.any(|report| report.claimed_clusters().next().is_some())
+        self.paxos.replicated_state().has_data()
+    }
+
+    pub(crate) fn named_clusters(&self) -> BTreeSet<ClusterId> {
+        self.paxos.replicated_state().named_clusters()
+    }
+
+    /// Returns true if anything but a vote ties this agent to its cluster: its server's data or start, an override that it
+    /// has accepted, its settings, or a state that it cannot change.
+    pub(crate) fn has_stake(&self) -> bool {
+        let record = self.paxos.record();
+        let own_report = record.replicated_state.reports.get(&record.node_id());
+        let has_reported = own_report.is_some_and(|report| {
+            report.claimed_clusters().next().is_some() || !report.consents.is_empty()
+        });
+
+        has_reported
+            || record.notes.is_some()
+            || self.inputs.server_holds_data()
+            || self.inputs.pinned_cluster().is_some()
+            || self.inputs.fault().is_some()
+    }
+
+    /// Forgets every cluster. The caller checks that this agent has no vote, and no other [stake](Self::has_stake).
+    pub(crate) fn forget_clusters(&mut self, now: Instant) {
+        self.paxos.forget_clusters();
+        self.finish_input(now);
     }
 
     /// Returns true if any server has reported that it has data of this cluster, or runs in it.

@@ -3,6 +3,7 @@
 //! The caller passes each [`PollResult`] to that provider's [`ProviderSeeds`], and then all of those to the machine.
 //! A failed or partial lookup is never evidence that a host is gone.
 
+mod anchors;
 mod listed_host;
 mod provider_seeds;
 
@@ -113,7 +114,27 @@ impl Discovery {
         ListedHost {
             addr,
             host: hosts.min_by_key(|host| host.power),
+            addrs: self.providers.iter().find_map(|it| it.addresses_of(addr)),
         }
+    }
+
+    /// Returns `seed`, and the other listed addresses of its host.
+    pub(crate) fn addresses_of(&self, seed: SocketAddr) -> impl Iterator<Item = SocketAddr> {
+        let listed = self
+            .providers
+            .iter()
+            .filter_map(move |it| it.addresses_of(seed));
+        listed.flatten().copied().chain([seed])
+    }
+
+    /// Returns true if `seed` is part of the configuration, so that it stays after its host has gone.
+    pub(crate) fn is_fixed(&self, seed: SocketAddr) -> bool {
+        let mut fixed = self.providers.iter().filter(|it| it.traits().is_fixed);
+        self.providers.is_empty() || fixed.any(|provider| provider.addrs().any(|addr| addr == seed))
+    }
+
+    pub(crate) fn has_only_fixed_lists(&self) -> bool {
+        self.providers.iter().all(|it| it.traits().is_fixed)
     }
 
     pub(crate) fn has_inventory(&self) -> bool {

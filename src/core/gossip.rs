@@ -67,7 +67,10 @@ use self::{
     read_only_context::gossip_context,
 };
 use crate::{
-    bootstrap::incompatible_peers::{PeerProtocolMismatch, ProtocolCheckResults},
+    bootstrap::{
+        ClusterId,
+        incompatible_peers::{PeerProtocolMismatch, ProtocolCheckResults},
+    },
     counters::Counters,
     membership::Metadata,
     membership::{Member, MemberStatus, Membership, Reach},
@@ -156,6 +159,30 @@ impl Gossip {
     /// Records this node's cluster, which decides whether it exchanges members with an unknown node.
     pub(crate) fn set_affiliation(&mut self, affiliation: Affiliation) {
         self.parts.joining.set_affiliation(affiliation);
+    }
+
+    /// Makes this node stand for `cluster` until its affiliation names one.
+    pub(crate) fn adopt_cluster(&mut self, cluster: ClusterId, now: Instant) {
+        self.parts.joining.adopt_cluster(cluster, now);
+    }
+
+    /// Returns true if the agent that has last answered at `seed` belongs to another cluster of the same name.
+    pub(crate) fn is_foreign(&self, seed: SocketAddr) -> bool {
+        self.parts.joining.is_foreign(seed)
+    }
+
+    pub(crate) fn has_foreign_seed(&self) -> bool {
+        self.parts.joining.has_foreign_seed()
+    }
+
+    /// Returns true if the agent that has last answered at `addr` has a release that is too old or too new.
+    pub(crate) fn is_incompatible(&self, addr: SocketAddr) -> bool {
+        self.parts.joining.is_incompatible(addr)
+    }
+
+    /// Returns true if a member had `addr` in this node's previous run.
+    pub(crate) fn is_cached(&self, addr: SocketAddr) -> bool {
+        self.parts.joining.is_cached(addr)
     }
 
     /// Returns when the last poll that returned `seed` began.

@@ -3,6 +3,7 @@
 
 mod change_urgency;
 mod follower_summary;
+mod following;
 mod former_host;
 #[cfg(test)]
 mod model_check;
@@ -107,7 +108,7 @@ pub struct Machine {
 struct SeedState {
     discovery: Discovery,
     wait: SeedWaitPolicy,
-    /// True while a seed that leads back to this node may become its advertised address.
+    /// True while the agent may be about to advertise another address.
     is_address_pending: bool,
 }
 
@@ -274,7 +275,13 @@ impl Machine {
         self.seeds.discovery.set_providers(providers, now);
 
         let announcement = self.seeds.discovery.announcement();
-        self.set_tag(ReservedTag::Seeds, announcement.as_deref(), now);
+        let anchors = self.seeds.discovery.anchors(self.gossip.me().addr());
+        let anchors = anchors.filter(|_anchors| self.trust.is_some());
+        let tags = [
+            (ReservedTag::Seeds, announcement.as_deref()),
+            (ReservedTag::Anchors, anchors.as_deref()),
+        ];
+        self.set_tags(tags, now);
         self.gossip
             .set_seed_listings(discovery::listings(providers), now);
         self.apply_seeds(now);
@@ -304,8 +311,9 @@ impl Machine {
         self.seeds.wait.both_families = true;
     }
 
-    /// Starts no ballot while the agent may be about to advertise a seed's address, because the cluster would record the
-    /// present one. Other nodes choose founders among those that answer at their advertised address.
+    /// Starts no ballot and hands out no peers while the agent may be about to advertise another address, because the
+    /// cluster or the server would record the present one. Other nodes choose founders among those that answer at their
+    /// advertised address.
     pub fn await_address(&mut self, is_pending: bool) {
         if self.seeds.is_address_pending != is_pending {
             self.seeds.is_address_pending = is_pending;
@@ -520,6 +528,7 @@ impl Machine {
             return;
         }
 
+        self.follow_other_cluster(now);
         self.discard_abandoned_clusters(now);
         while let Some(Outgoing { to, message }) = self.bootstrap.poll_message() {
             let bytes = minicbor::to_vec(&message).expect("writing to a vector cannot fail");
@@ -603,9 +612,13 @@ impl Machine {
             seeds,
             forgotten,
             bootstrap,
+            voters,
             ..
         } = self;
+        let is_eager = voters.succession.intent.is_eager();
         PeerViewBuilder {
+            has_cluster: bootstrap.cluster().is_some(),
+            stateless_voters: expected_servers(bootstrap.config()).filter(|_voters| is_eager),
             gossip,
             membership,
             discovery: &seeds.discovery,
@@ -630,7 +643,7 @@ impl Machine {
     fn poll_seed_change(&mut self, now: Instant) -> bool {
         let seeds = self.seeds.discovery.seeds().len();
         self.refresh_tracker.poll_seed_check(seeds, now)
-            && self.peer_view_builder().have_seeds_changed()
+            && self.peer_view_builder().have_seeds_changed(now)
     }
 
     /// Acts on one event from gossip. `SaveEpoch` and `BootstrapMessage` are consumed here; every other event is also queued
@@ -691,6 +704,7 @@ impl Machine {
             membership: &self.membership,
             cluster: self.bootstrap.cluster(),
             own_status,
+            is_sender_trusted: is_trusted,
         };
         let dispatch = rpc_dispatch::handle_rpc_message(&mut self.rpc, state, from, bytes, now);
 
@@ -703,10 +717,13 @@ impl Machine {
             }
             // The message is not one of the membership RPC, so it can only be for bootstrap.
             RpcDispatch::Foreign => match self.bootstrap.open(from, bytes) {
-                Ok(message) if is_trusted || message.body.only_reads() => {
-                    self.handle_bootstrap_message(from, &message, now);
+                Ok(message) if !is_trusted && !message.body.only_reads() => {
+                    tracing::debug!(%from, "bootstrap message of an untrusted member refused");
                 }
-                Ok(_) => tracing::debug!(%from, "bootstrap message of an untrusted member refused"),
+                Ok(message) if !self.takes_state(from, &message.body) => {
+                    tracing::debug!(%from, "state of another cluster refused");
+                }
+                Ok(message) => self.handle_bootstrap_message(from, &message, now),
                 Err(error) => tracing::debug!(%from, %error, "bootstrap message refused"),
             },
         }

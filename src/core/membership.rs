@@ -3,6 +3,7 @@
 pub mod check_results;
 mod coordinate;
 pub mod datacenter;
+pub(crate) mod drift;
 pub mod former_id;
 pub mod held_back;
 mod metadata;

@@ -78,6 +78,8 @@ pub struct RpcContext<'a> {
     /// Returns true if a node may submit membership change requests: either gossip is encrypted, or the node is a
     /// voter's agent.
     pub may_wish: &'a dyn Fn(NodeId) -> bool,
+    /// True if this agent does not trust the sender of the message.
+    pub ignores_sender: bool,
 }
 
 /// A status survey in progress: one request sent to several agents, and the responses so far.
@@ -409,6 +411,7 @@ impl MembershipRpc {
             inactive: about().filter(|node| !(view.is_active)(*node)).collect(),
             ways: about().filter_map(view.way).collect(),
             attachment: Some(self.replica.attachment_for(to, now)),
+            ignores_requester: view.ignores_sender.then_some(true),
         }
     }
 
@@ -570,6 +573,7 @@ mod tests {
                 })
             },
             may_wish: &|node| node != id(UNAUTHORISED),
+            ignores_sender: false,
         }
     }
 
@@ -798,6 +802,7 @@ mod tests {
         let mut leader = new_rpc(LEADER);
         let context = RpcContext {
             may_wish: &|node| node != id(UNAUTHORISED),
+            ignores_sender: false,
             ..view()
         };
         requester.wish(id(LEADER), ChangeOperation::Add, "d".to_owned(), NO_TICKET);

@@ -125,13 +125,9 @@ pub fn expects_cluster(member: &Member, bootstrap: &Status) -> bool {
     shows_server(member) || (member.expect.is_some() && bootstrap.cluster.is_none())
 }
 
-/// Returns true if the member's metadata shows any sign of a server.
+/// Returns true if the member has a server, or knows that one has formed its cluster.
 pub fn shows_server(member: &Member) -> bool {
-    let summary = &member.bootstrap;
-    summary.attestation != Attestation::Silent
-        || summary.server_up.is_some()
-        || summary.established
-        || ReservedTag::Server.of(&member.tags).is_some()
+    member.has_server() || member.bootstrap.established
 }
 
 /// Returns the live members, and the departed ones on which a cluster may depend. A host that joined with the wrong
@@ -153,5 +149,9 @@ fn may_be_needed(member: &Member, cluster: Option<&Cluster>) -> bool {
             .any(|voter| voter.is(member.id, &member.endpoints)),
         None => summary.cluster_id.is_some() || summary.has_voted,
     };
-    may_be_voter || summary.established || summary.attestation == Attestation::HoldsData
+    let is_of_former_cluster = cluster
+        .zip(summary.cluster_id)
+        .is_some_and(|(cluster, id)| cluster.id != id);
+    let has_data = summary.established || summary.attestation == Attestation::HoldsData;
+    may_be_voter || (has_data && !is_of_former_cluster)
 }

@@ -168,8 +168,10 @@ codes! {
         "Start it, or run `forget NODE` if it is permanently gone";
     MemberUnreachable = "member_unreachable", "A member's messages arrive, but nothing reaches it at its advertised address. This degrades the cluster if its failure would",
         "Correct its `--advertise`, or open its gossip port";
-    MemberUnlisted = "member_unlisted", "Gossip has no key, and no provider lists a member. A new one is ignored",
+    MemberUnlisted = "member_unlisted", "Gossip has no key, and no provider lists a member. A new one is ignored, which degrades the status if it has a service or an event",
         "If it belongs to this deployment, [have it trusted](../security.md#trust-without-a-key). Otherwise stop its agent";
+    MemberUnrelated = "member_unrelated", "Some members share no seed with this agent, so two deployments may have merged",
+        "[Separate them](cluster.md#separate-merged-deployments), or give all agents a common seed";
     MemberUnresponsive = "member_unresponsive", "An agent is suspected, or keeps being suspected",
         "If this persists, check its network and CPU load";
     MixedVersions = "mixed_versions", "The members run different versions of the server",

@@ -370,7 +370,14 @@ impl Succession {
         }
         seating.check_restart(silent)?;
 
-        let voters = policy.remaining_hosts(silent);
+        // A host that has not joined this cluster would never hear of its seat.
+        let has_joined = |id: &NodeId| {
+            let host = view.membership.members.get(id);
+            *id == self.me
+                || host.is_some_and(|it| it.bootstrap.cluster_id == Some(view.cluster.id))
+        };
+        let mut voters = policy.remaining_hosts(silent);
+        voters.retain(has_joined);
         if voters.is_empty() {
             return Err(RenewalRefused::NoHosts(policy.target_size));
         }

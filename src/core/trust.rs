@@ -11,7 +11,7 @@ use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     net::{IpAddr, SocketAddr},
     sync::Arc,
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use ipnet::IpNet;
@@ -21,7 +21,7 @@ use crate::{
     discovery::Discovery,
     gossip::{FRESH_LISTING, Gossip},
     membership::{
-        BootstrapSummary, Member, Metadata, ReservedTag,
+        BootstrapSummary, Member, Metadata, ReservedTag, drift,
         standing::{self, Standing},
     },
     node::{Endpoints, NodeId, Role},
@@ -33,6 +33,8 @@ const MAX_VOUCHED: usize = 20;
 const MAX_REFUSED: usize = 8;
 /// Number of departed members that stay trusted.
 const MAX_DEPARTED: usize = 1_024;
+/// Time after a member's arrival by which a provider would have listed it. EC2 can be 30 s late.
+const LISTING_DELAY: Duration = Duration::from_secs(45);
 
 /// What an agent trusts besides its providers' lists.
 #[derive(Debug, Clone, Default)]
@@ -41,8 +43,17 @@ pub struct TrustSettings {
     pub named_networks: Vec<IpNet>,
     /// The networks of this host's interfaces.
     pub own_networks: Vec<IpNet>,
-    /// The members that the agent trusted in its previous run.
-    pub remembered: BTreeSet<NodeId>,
+    /// The members that the agent trusted in its previous run, most recent first.
+    pub remembered: Vec<NodeId>,
+}
+
+/// What shows that this agent, or some members, may belong to another deployment.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Findings {
+    /// A member that ignores this agent.
+    pub ignored_by: Option<NodeId>,
+    /// The members that share no seed with this agent.
+    pub unrelated: Vec<NodeId>,
 }
 
 /// The parts of the agent's state that show whether a member belongs to the deployment.
@@ -63,11 +74,17 @@ enum Verdict {
     /// It is not trusted, but no provider has been asked since it arrived.
     Unverified,
     Refused,
+    /// It is refused, and has been a member for too long to be listed late.
+    Outsider,
 }
 
 impl Verdict {
     fn is_trusted(self) -> bool {
         matches!(self, Self::Trusted | Self::Remembered)
+    }
+
+    fn is_refused(self) -> bool {
+        matches!(self, Self::Refused | Self::Outsider)
     }
 }
 
@@ -82,6 +99,8 @@ struct Entry {
 pub(crate) struct Trust {
     settings: TrustSettings,
     entries: BTreeMap<NodeId, Entry>,
+    /// The remembered members that this run has not seen.
+    unseen: BTreeSet<NodeId>,
     departed: VecDeque<NodeId>,
     /// The value of [`ReservedTag::Vouched`] of each trusted member that has one.
     vouchers: BTreeMap<NodeId, String>,
@@ -96,6 +115,7 @@ pub(crate) struct Trust {
 impl Trust {
     pub(crate) fn new(settings: TrustSettings) -> Self {
         Self {
+            unseen: settings.remembered.iter().copied().collect(),
             settings,
             entries: BTreeMap::new(),
             departed: VecDeque::new(),
@@ -109,7 +129,7 @@ impl Trust {
     pub(crate) fn trusts(&self, id: NodeId) -> bool {
         match self.entries.get(&id) {
             Some(entry) => entry.verdict.is_trusted(),
-            None => self.settings.remembered.contains(&id) || self.departed.contains(&id),
+            None => self.unseen.contains(&id) || self.departed.contains(&id),
         }
     }
 
@@ -124,21 +144,23 @@ impl Trust {
         if verdict.is_trusted() {
             self.record_voucher(&member);
         }
-        if verdict == Verdict::Refused && has_claims(&member) && member.status.is_active() {
+        if verdict.is_refused() && has_claims(&member) && member.status.is_active() {
             self.refused.insert(member.id);
         } else {
             self.refused.remove(&member.id);
         }
 
-        let (mut metadata, standing) = match (verdict, has_claims(&member)) {
+        let standing = match (verdict, has_claims(&member)) {
             (Verdict::Trusted, _) | (Verdict::Remembered, false) => return member,
-            (Verdict::Remembered, true) => (Metadata::clone(&member), Standing::Remembered),
-            (Verdict::Unverified | Verdict::Refused, false) => {
-                (silence(&member, credentials), Standing::Reader)
-            }
-            (Verdict::Unverified | Verdict::Refused, true) => {
-                (silence(&member, credentials), Standing::Ignored)
-            }
+            (Verdict::Remembered, true) => Standing::Remembered,
+            (_, false) => Standing::Reader,
+            (_, true) if verdict.is_refused() && standing::publishes(&member) => Standing::Silenced,
+            (_, true) => Standing::Ignored,
+        };
+        let mut metadata = if verdict.is_trusted() {
+            Metadata::clone(&member)
+        } else {
+            silence(&member, verdict, credentials)
         };
         ReservedTag::Trust.write(&mut metadata.tags, Some(standing.word()));
         member.metadata = Arc::new(metadata);
@@ -189,7 +211,39 @@ impl Trust {
 
     /// Returns the value of [`ReservedTag::Refused`], from which an ignored member learns why nothing happens.
     pub(crate) fn refused(&self) -> Option<String> {
-        standing::id_list(self.refused.iter().copied().take(MAX_REFUSED))
+        let mut ids = standing::id_list(self.refused.iter().copied().take(MAX_REFUSED))?;
+        if self.refused.len() > MAX_REFUSED {
+            ids.push_str(standing::AND_MORE);
+        }
+        Some(ids)
+    }
+
+    /// Returns the trusted members, whether they are up or down, and then those that only earlier runs have seen.
+    pub(crate) fn to_store(&self) -> Vec<NodeId> {
+        let entries = self.entries.iter();
+        let trusted = entries.filter(|(_, entry)| entry.verdict.is_trusted());
+        let remembered = self.settings.remembered.iter();
+        let unseen = remembered.filter(|id| self.unseen.contains(id));
+
+        // A fleet is not known at once, so only what exceeds the remembered number is dropped.
+        let limit = self
+            .settings
+            .remembered
+            .len()
+            .max(self.entries.len() + MAX_DEPARTED);
+        let ids = trusted.map(|(id, _)| id).chain(unseen);
+        ids.copied().take(limit).collect()
+    }
+
+    /// Returns true if this agent would not trust its own host, according to the complete lists of its providers.
+    pub(crate) fn omits_own_host(&self, credentials: Credentials<'_>) -> bool {
+        let me = credentials.gossip.me();
+        if self.trusts_address(me.addr().ip(), credentials) || credentials.names_voter(me.id) {
+            return false;
+        }
+
+        let seeds = credentials.discovery.complete_seeds();
+        seeds.is_some_and(|seeds| !seeds.iter().any(|seed| credentials.gossip.is_own(*seed)))
     }
 
     fn judge(&mut self, member: &Member, credentials: Credentials<'_>, now: Instant) -> Verdict {
@@ -206,6 +260,9 @@ impl Trust {
                 (true, false) => Verdict::Trusted,
                 (true, true) => Verdict::Remembered,
                 (false, false) => Verdict::Unverified,
+                (false, true) if credentials.omits(member, arrived_at + LISTING_DELAY) => {
+                    Verdict::Outsider
+                }
                 (false, true) => Verdict::Refused,
             }
         };
@@ -219,6 +276,7 @@ impl Trust {
             verdict,
         };
         self.entries.insert(id, entry);
+        self.unseen.remove(&id);
         verdict
     }
 
@@ -279,32 +337,35 @@ impl Credentials<'_> {
 }
 
 /// Returns true if `member` does more than read.
-fn has_claims(member: &Member) -> bool {
-    member.role == Role::Server
-        || !member.endpoints.is_empty()
-        || ReservedTag::Events.of(&member.tags).is_some()
+pub(crate) fn has_claims(member: &Metadata) -> bool {
+    member.role == Role::Server || standing::publishes(member)
 }
 
 /// Returns the metadata of an untrusted `member`, without whatever other agents would act on.
-fn silence(member: &Member, credentials: Credentials<'_>) -> Metadata {
+fn silence(member: &Member, verdict: Verdict, credentials: Credentials<'_>) -> Metadata {
     let mut tags = member.tags.clone();
     tags.retain(|key, _| !ReservedTag::is_internal(key));
-    for tag in [ReservedTag::PendingKey, ReservedTag::Seeds] {
+    for tag in [
+        ReservedTag::Adrift,
+        ReservedTag::PendingKey,
+        ReservedTag::Seeds,
+    ] {
         tag.write(&mut tags, tag.of(&member.tags));
     }
 
     // It may be a true member that the provider lists late or no longer. Its vote or its cluster must then still
-    // prevent a second cluster.
+    // prevent a second cluster. A bystander has neither, and nobody waits for it.
     let claimed = member.bootstrap;
-    let is_server = member.role == Role::Server;
+    let takes_part = !drift::is_bystander(member);
+    let is_server = takes_part && member.role == Role::Server;
+    // A live outsider would have announced any cluster that its vote has helped to choose.
+    let may_hide_vote = claimed.has_voted && !member.status.is_active();
     let bootstrap = BootstrapSummary {
-        cluster_id: if credentials.may_found {
-            claimed.cluster_id
-        } else {
-            None
-        },
+        cluster_id: claimed
+            .cluster_id
+            .filter(|_id| takes_part && credentials.may_found),
         replicated_state: claimed.replicated_state,
-        may_vote: is_server && claimed.may_vote,
+        may_vote: is_server && claimed.may_vote && (may_hide_vote || verdict != Verdict::Outsider),
         has_voted: is_server && claimed.has_voted,
         ..BootstrapSummary::default()
     };

@@ -94,6 +94,14 @@ impl Deref for Config {
 }
 
 impl Config {
+    /// Returns the port of a seed that names none: this agent's own, unless the system chooses that.
+    pub fn seed_port(&self) -> u16 {
+        match self.bind.port() {
+            0 => DEFAULT_GOSSIP_PORT,
+            port => port,
+        }
+    }
+
     /// Parses and validates all options, and expands `~` in paths. Reads no files.
     ///
     /// # Errors
@@ -721,7 +729,7 @@ mod tests {
 
         let specs = config_from_flags(flags).unwrap().seed_specs();
 
-        assert_eq!(specs, ["provider=static addrs=[::1]:9,node2:9,node3:7946"]);
+        assert_eq!(specs, ["provider=static addrs=[::1]:9,node2:9,node3"]);
         assert!(config_from_flags([("join", "node2"), ("bootstrap-expect", "1")]).is_err());
     }
 
@@ -739,7 +747,7 @@ mod tests {
             specs,
             [
                 "provider=static addrs=10.0.0.9",
-                "provider=static addrs=10.0.0.1:7946,10.0.0.2:9"
+                "provider=static addrs=10.0.0.2:9,10.0.0.1"
             ]
         );
     }

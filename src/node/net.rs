@@ -2,6 +2,7 @@
 
 pub mod advertise;
 pub(crate) mod half_open;
+pub(crate) mod member_query;
 pub(crate) mod neighbour;
 pub(crate) mod outer_address;
 pub(crate) mod own_instance;

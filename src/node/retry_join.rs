@@ -2,7 +2,7 @@
 //! `ProviderSeeds` what a result means.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
     sync::Arc,
     time::{Duration, Instant},
@@ -430,10 +430,25 @@ fn listing(provider: &str, lookup: &Seeds, about: &AgentStartupInfo) -> Listing 
     Listing {
         addrs: lookup.addrs.clone(),
         hosts: platform_hosts(provider, lookup),
+        same_host: same_host(lookup),
         running,
         stopped: stopped.collect(),
         own_launch: Some(own_launch),
     }
+}
+
+/// Returns the addresses of each host that has several. Another port on the same host is another agent's.
+fn same_host(lookup: &Seeds) -> Vec<BTreeSet<SocketAddr>> {
+    let mut by_instance = BTreeMap::<_, BTreeSet<_>>::new();
+    for (addr, instance) in &lookup.instances {
+        if !instance.id.is_empty() {
+            let addrs = by_instance.entry((&instance.id, addr.port())).or_default();
+            addrs.insert(*addr);
+        }
+    }
+
+    let of_instances = by_instance.into_values().filter(|addrs| addrs.len() > 1);
+    of_instances.chain(lookup.same_host.clone()).collect()
 }
 
 fn platform_hosts(provider: &str, lookup: &Seeds) -> BTreeMap<SocketAddr, PlatformHost> {

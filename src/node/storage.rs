@@ -20,5 +20,6 @@ pub(crate) mod server_user;
 pub mod state_dir;
 pub(crate) mod succession_record;
 pub(crate) mod tag_records;
+pub(crate) mod trusted_ids;
 pub(crate) mod user_events;
 pub(crate) mod volume_record;

@@ -22,6 +22,7 @@ mod seat_data;
 mod service_problems;
 mod services;
 mod situation;
+mod trust_problems;
 mod voter_problems;
 mod voters;
 

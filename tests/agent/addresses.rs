@@ -7,7 +7,7 @@ use super::host_conditions::{
 };
 use crate::support::{
     cluster::{all_list_members, loopback, start},
-    process::{AgentProcess, STEP_TIMEOUT, TestDir, request_over_unix},
+    process::{AgentProcess, STEP_TIMEOUT, TestDir, request_over_unix, run},
     wait::poll_until,
 };
 
@@ -18,6 +18,23 @@ fn advertised_addr(agent: &AgentProcess) -> String {
         .as_str()
         .unwrap()
         .to_owned()
+}
+
+#[test]
+fn seed_without_a_port_uses_the_port_of_the_agent() {
+    for flag in [Some("--retry-join"), Some("--join"), None] {
+        let [a, b] = [(); 2].map(|()| loopback().to_string());
+        let first = start("a", &format!("{a}:7950"), &[]);
+        let flags = flag.map_or(Vec::new(), |flag| vec![flag, &a]);
+        let second = start("b", &format!("{b}:7950"), &flags);
+        if flag.is_none() {
+            assert_eq!(run(["join", &a, &second.http_flag()]).code, 0);
+        }
+
+        poll_until(STEP_TIMEOUT, || {
+            all_list_members([&first, &second], &BOTH_ALIVE)
+        });
+    }
 }
 
 #[test]

@@ -475,7 +475,7 @@ fn keys_endpoint_explains_how_to_enable_encryption() {
     assert_eq!(status, 409);
     assert_eq!(
         detail,
-        "gossip is not encrypted: give every agent --encrypt-key-file first"
+        "gossip is not encrypted: give every agent --encrypt-key-file first, even one that is down"
     );
 }
 

@@ -15,7 +15,7 @@ use super::{
     failover::NameServerPool,
     response::{ConclusiveDnsAnswer, MAX_ALIASES, NegativeAnswerKind, WithTtl},
 };
-use crate::seeds::Coverage;
+use crate::seeds::{Coverage, dual_stack_host};
 
 /// Number of SRV targets resolved concurrently. At two queries each, this is well below dnsmasq's default limit of 150
 /// concurrent queries.
@@ -37,6 +37,8 @@ pub(crate) struct DnsLookupResult {
     pub(crate) coverage: Coverage,
     /// True if a name has IPv4 addresses, but its AAAA query has failed.
     pub(crate) lacks_ipv6: bool,
+    /// The addresses of each host that has several.
+    pub(crate) same_host: Vec<BTreeSet<SocketAddr>>,
 }
 
 impl DnsLookupResult {
@@ -179,6 +181,15 @@ async fn resolve_targets(
 
     while let Some((ports, hosts)) = answers.next().await {
         unresolved -= 1;
+        if hosts.records.len() > 1 {
+            for SrvTargetPort { port, .. } in &ports {
+                let addrs = hosts
+                    .records
+                    .iter()
+                    .map(|ip| SocketAddr::new(ip.data, *port));
+                found.same_host.push(addrs.collect());
+            }
+        }
         for WithTtl { data: ip, ttl } in hosts.records {
             found.record_ttl(ttl);
             for &SrvTargetPort { priority, port } in &ports {
@@ -193,6 +204,7 @@ async fn resolve_targets(
 
     // The answers arrive in any order.
     found.warnings.sort();
+    found.same_host.sort();
     found.record_timed_out_targets(unresolved);
 }
 
@@ -211,6 +223,9 @@ pub(crate) async fn hosts(
             addr: SocketAddr::new(ip, port),
         });
     }
+
+    let host = dual_stack_host(found.addrs.iter().map(|found| found.addr));
+    found.same_host.extend(host);
 
     if let Some(problem) = problem {
         if found.addrs.is_empty() {

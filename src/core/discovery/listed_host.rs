@@ -1,6 +1,6 @@
 //! Describes the host behind a seed, as its provider last listed it.
 
-use std::net::SocketAddr;
+use std::{collections::BTreeSet, net::SocketAddr};
 
 use crate::membership::{Member, ReservedTag};
 
@@ -25,6 +25,8 @@ pub struct PlatformHost {
 pub(crate) struct ListedHost<'a> {
     pub(crate) addr: SocketAddr,
     pub(super) host: Option<&'a PlatformHost>,
+    /// All listed addresses of the host, if it has several.
+    pub(super) addrs: Option<&'a BTreeSet<SocketAddr>>,
 }
 
 impl ListedHost<'_> {
@@ -41,6 +43,8 @@ impl ListedHost<'_> {
     /// Returns true if `agent` has the listed port on this host, at any of its addresses.
     pub(crate) fn has_agent(self, agent: &Member) -> bool {
         let is_on_instance = self.is_instance(ReservedTag::Instance.of(&agent.tags));
-        agent.addr == self.addr || (is_on_instance && agent.addr.port() == self.addr.port())
+        agent.addr == self.addr
+            || self.addrs.is_some_and(|addrs| addrs.contains(&agent.addr))
+            || (is_on_instance && agent.addr.port() == self.addr.port())
     }
 }

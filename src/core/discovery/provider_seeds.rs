@@ -4,6 +4,7 @@ use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
+    sync::Arc,
     time::{Duration, Instant, SystemTime},
 };
 
@@ -58,6 +59,8 @@ pub struct Listing {
     pub addrs: Vec<SocketAddr>,
     /// The hosts at those addresses, as far as the provider describes them.
     pub hosts: BTreeMap<SocketAddr, PlatformHost>,
+    /// The addresses of each host that has several.
+    pub same_host: Vec<BTreeSet<SocketAddr>>,
     /// The instances that are running, and whose age is known.
     pub running: BTreeMap<SocketAddr, LaunchedInstance>,
     /// The instances that are stopped. Their addresses are not in `addrs`.
@@ -89,6 +92,8 @@ pub struct ProviderSeeds {
     older_stopped: BTreeMap<SocketAddr, String>,
     /// What the last poll that described each seed's host has said.
     hosts: BTreeMap<SocketAddr, PlatformHost>,
+    /// All addresses of each seed's host, if it has several.
+    same_host: BTreeMap<SocketAddr, Arc<BTreeSet<SocketAddr>>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -123,6 +128,7 @@ impl ProviderSeeds {
             gap: None,
             older_stopped: BTreeMap::new(),
             hosts: BTreeMap::new(),
+            same_host: BTreeMap::new(),
         }
     }
 
@@ -204,6 +210,10 @@ impl ProviderSeeds {
         self.hosts.get(&addr)
     }
 
+    pub(super) fn addresses_of(&self, seed: SocketAddr) -> Option<&BTreeSet<SocketAddr>> {
+        self.same_host.get(&seed).map(Arc::as_ref)
+    }
+
     fn record_listing(&mut self, listing: Listing, gap: Option<Gap>, began: Instant) {
         let listed = listing.addrs.iter().map(|addr| KnownSeed {
             addr: *addr,
@@ -228,6 +238,12 @@ impl ProviderSeeds {
         let mut earlier_hosts = std::mem::replace(&mut self.hosts, listing.hosts);
         for omitted in &self.seeds[listing.addrs.len()..] {
             self.hosts.extend(earlier_hosts.remove_entry(&omitted.addr));
+        }
+
+        self.same_host.clear();
+        for addrs in listing.same_host.into_iter().map(Arc::new) {
+            self.same_host
+                .extend(addrs.iter().map(|addr| (*addr, addrs.clone())));
         }
 
         self.last_poll = LastPoll::Listed;

@@ -36,7 +36,10 @@ use super::{
     timer_queue::{TimerDelay, TimerEvent},
 };
 use crate::{
-    bootstrap::incompatible_peers::{PeerProtocolMismatch, ProtocolCheckResults},
+    bootstrap::{
+        ClusterId,
+        incompatible_peers::{PeerProtocolMismatch, ProtocolCheckResults},
+    },
     node::{NodeId, Role},
 };
 
@@ -294,7 +297,7 @@ impl JoinState {
 
     /// Returns the clusters that this node names in an exchange.
     pub(super) fn lineage(&self, context: &GossipContext<'_>) -> Lineage {
-        self.lineage.presented(self.surroundings(context))
+        self.lineage.presented(surroundings(context))
     }
 
     /// Returns the clusters that this node names in the request that follows [`Self::is_related`].
@@ -311,31 +314,50 @@ impl JoinState {
     ) -> bool {
         let other = Counterpart {
             lineage,
-            is_known: context.members.contains(&id) || self.introductions.remembers(id),
+            is_live: context.members.is_active(&id),
             is_seed: self.seeds.contains(&addr),
         };
-        let is_related = self.lineage.accept(other, self.surroundings(context));
+        let is_related = self.lineage.accept(other, surroundings(context));
         if !is_related && self.lineage.wants_poll(context.now) {
             self.introductions.request_poll();
         }
         is_related
     }
 
-    fn surroundings(&self, context: &GossipContext<'_>) -> Surroundings {
-        let is_spent = |seed: &SocketAddr| {
-            self.is_own(*seed)
-                || self.protocol_checks.foreign().contains(seed)
-                || context
-                    .members
-                    .had_member_at(*seed, Duration::ZERO, context.now)
-        };
-        Surroundings {
-            is_alone: context.swim.is_alone(),
-            has_outlived_cluster: self.lineage.own.may_be_abandoned
-                && !self.protocol_checks.foreign().is_empty()
-                && self.seeds.iter().all(is_spent),
-            now: context.now,
+    /// Returns true if the node `id` is no live member, and has last announced a cluster that this node does not know.
+    /// Only an exchange, which compares the lineages, can admit it.
+    pub(super) fn is_of_other_cluster(&self, id: NodeId, context: &GossipContext<'_>) -> bool {
+        if context.members.is_active(&id) || self.lineage.is_disabled {
+            return false;
         }
+
+        let record = context.members.record(&id);
+        let announced = record.and_then(|record| record.metadata().bootstrap.cluster_id);
+        let own = self.lineage(context);
+        announced.is_some_and(|cluster| !own.is_empty() && !own.contains(&cluster))
+    }
+
+    pub(super) fn adopt_cluster(&mut self, cluster: ClusterId, now: Instant) {
+        self.lineage.adopt(cluster, now);
+    }
+
+    /// Returns true if the agent that has last answered at `seed` belongs to another cluster of the same name.
+    pub(super) fn is_foreign(&self, seed: SocketAddr) -> bool {
+        self.protocol_checks.foreign().contains(&seed)
+    }
+
+    pub(super) fn has_foreign_seed(&self) -> bool {
+        !self.protocol_checks.foreign().is_empty()
+    }
+
+    pub(super) fn is_incompatible(&self, addr: SocketAddr) -> bool {
+        let mut incompatible = self.protocol_checks.incompatible();
+        incompatible.any(|(known, _)| known == addr)
+    }
+
+    /// Returns true if a member had `addr` in this node's previous run.
+    pub(super) fn is_cached(&self, addr: SocketAddr) -> bool {
+        self.cached.contains(&addr)
     }
 
     /// Records that the agent at `addr` belongs to another cluster of the same name. An operator's join of it ends.
@@ -835,6 +857,13 @@ impl JoinState {
         let choices = missing.len().max(active_count).max(1);
         let index = rng.random_range(0..choices);
         missing.into_iter().nth(index)
+    }
+}
+
+fn surroundings(context: &GossipContext<'_>) -> Surroundings {
+    Surroundings {
+        is_alone: context.swim.is_alone(),
+        now: context.now,
     }
 }
 

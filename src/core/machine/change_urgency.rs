@@ -22,7 +22,8 @@ const UNREAD_TAGS: [ReservedTag; 5] = [
     ReservedTag::Events,
 ];
 /// The reserved tags by which any member can affect what is known about the voters.
-const VOTER_TAGS: [ReservedTag; 4] = [
+const VOTER_TAGS: [ReservedTag; 5] = [
+    ReservedTag::Adrift,
     ReservedTag::Held,
     ReservedTag::Succession,
     ReservedTag::Terminated,

@@ -9,7 +9,9 @@ use std::{
 };
 
 use crate::{
-    bootstrap::{Bootstrap, Contact, Founder, LastNodeGeneration, PeerTable, PeerViewEntry},
+    bootstrap::{
+        Bootstrap, Contact, Founder, LastNodeGeneration, PeerTable, PeerViewEntry, SeedListing,
+    },
     discovery::{Discovery, Seeds},
     gossip::Gossip,
     membership::{Member, MemberStatus, Membership, standing},
@@ -89,6 +91,9 @@ pub(super) struct PeerViewBuilder<'a> {
     pub(super) forgotten: &'a BTreeMap<NodeId, LastNodeGeneration>,
     pub(super) seed_wait: SeedWaitPolicy,
     pub(super) peers: &'a PeerTable,
+    pub(super) has_cluster: bool,
+    /// The expected number of voters, if `--replace-voters` says that they store nothing.
+    pub(super) stateless_voters: Option<NonZeroU16>,
 }
 
 impl PeerViewBuilder<'_> {
@@ -126,8 +131,8 @@ impl PeerViewBuilder<'_> {
     }
 
     /// Returns true if the set of unresponsive seeds differs from bootstrap's. It can change without a membership event.
-    pub(super) fn have_seeds_changed(&self) -> bool {
-        self.unresponsive_seeds() != self.peers.view().unanswered_seeds
+    pub(super) fn have_seeds_changed(&self, now: Instant) -> bool {
+        self.unresponsive_seeds(now) != self.peers.view().unanswered_seeds
     }
 
     /// Returns true if this node is waiting to bootstrap and has just heard directly from a member that `bootstrap`
@@ -173,9 +178,9 @@ impl PeerViewBuilder<'_> {
         }
     }
 
-    /// Returns the seeds and older stopped instances from which no agent has responded, excluding the addresses of
-    /// members and of nodes removed with `forget`, and those of an IP address family that the socket cannot reach.
-    pub(super) fn unresponsive_seeds(&self) -> Seeds {
+    /// Returns the seeds and older stopped instances that a bootstrap waits for. It leaves out those whose host has
+    /// responded or was removed with `forget`, and those of an IP address family that the socket cannot reach.
+    pub(super) fn unresponsive_seeds(&self, now: Instant) -> Seeds {
         let own_addr = self.gossip.me().addr();
         let mut unresponsive = Seeds::new();
         for (addr, listing) in self
@@ -185,16 +190,68 @@ impl PeerViewBuilder<'_> {
             .chain(self.discovery.stopped())
         {
             let is_awaited = self.seed_wait.both_families || addr.is_ipv4() == own_addr.is_ipv4();
-            // `has_answered` is also true for this node's own address, and for an agent of another cluster.
-            if is_awaited && self.peers.at(*addr).is_empty() && !self.gossip.has_answered(*addr) {
+            let mut addrs = self.discovery.addresses_of(*addr);
+            if is_awaited && !addrs.any(|addr| self.has_responded(addr)) {
                 unresponsive.insert(*addr, listing.clone());
             }
         }
         for last in self.forgotten.values() {
             unresponsive.remove(&last.addr);
         }
+
+        if let Some(voters) = self.stateless_voters
+            && !unresponsive.is_empty()
+            && !self.membership.active().any(|member| member.has_server())
+        {
+            // Hosts that drop their packets may run agents, which must be too few for a quorum.
+            unresponsive.retain(|addr, _| !self.lacks_agent(*addr, now));
+            let is_overdue = |listing: &SeedListing| self.is_overdue(listing, now);
+            let are_few = unresponsive.len() * 2 < usize::from(voters.get());
+            let mut addrs = unresponsive.keys();
+            if are_few
+                && unresponsive.values().all(is_overdue)
+                && !addrs.any(|addr| self.gossip.is_incompatible(*addr))
+            {
+                unresponsive.clear();
+            }
+        }
         unresponsive
     }
+
+    /// Returns true if the host at `seed` still refuses connections, although its agent has had time to start.
+    pub(super) fn lacks_agent(&self, seed: SocketAddr, now: Instant) -> bool {
+        let listing = self.discovery.seeds().get(&seed);
+        let mut members = self.members_at(seed);
+        listing.is_some_and(|listing| self.is_overdue(listing, now))
+            && self.gossip.was_rejected_by(seed)
+            && !self.gossip.is_incompatible(seed)
+            && !members.any(|member| member.status.is_active())
+    }
+
+    fn is_overdue(&self, listing: &SeedListing, now: Instant) -> bool {
+        now >= listing.since + self.seed_wait.seed_timeout
+    }
+
+    /// Returns true if a ballot accounts for the agent at `addr` without waiting for that address.
+    fn has_responded(&self, addr: SocketAddr) -> bool {
+        let mut members = self.members_at(addr).peekable();
+        if members.peek().is_none() {
+            // This is also true for this node's own address, and for an agent with another cluster name.
+            return self.gossip.has_answered(addr);
+        }
+        self.has_cluster || self.gossip.is_own(addr) || !members.all(is_down_in_cluster)
+    }
+
+    fn members_at(&self, addr: SocketAddr) -> impl Iterator<Item = &Member> {
+        let ids = self.peers.at(addr).iter();
+        ids.filter_map(|id| self.membership.members.get(id))
+    }
+}
+
+/// Returns true if `member` is down, and had a cluster already. It takes part in no ballot, so it holds a bootstrap only
+/// as any other seed does. Clients pass on such members long after their hosts are gone.
+fn is_down_in_cluster(member: &Member) -> bool {
+    !member.status.is_active() && member.bootstrap.cluster_id.is_some()
 }
 
 /// Classifies a member as recently heard from directly, alive only according to other nodes, or gone. A suspect
@@ -233,7 +290,7 @@ pub(super) fn may_vote(member: &Member) -> bool {
     if lacks_metadata {
         return true;
     }
-    if member.role != Role::Server && standing::is_trusted(member) {
+    if (member.role != Role::Server && standing::is_trusted(member)) || is_down_in_cluster(member) {
         return false;
     }
 

@@ -19,6 +19,7 @@ pub(super) struct AgentState<'a> {
     pub(super) membership: &'a Membership,
     pub(super) cluster: Option<&'a Cluster>,
     pub(super) own_status: AgentStatusReport,
+    pub(super) is_sender_trusted: bool,
 }
 
 /// Builds this agent's response to a peer's status request: the local server's state and the highest member number
@@ -78,6 +79,7 @@ pub(super) fn handle_rpc_message(
         membership,
         cluster,
         own_status,
+        is_sender_trusted,
     } = state;
     let me = gossip.me().id;
     let has_key = gossip.keyring().is_some();
@@ -102,6 +104,7 @@ pub(super) fn handle_rpc_message(
         is_active: &is_active,
         way: &path_to,
         may_wish: &may_request_change,
+        ignores_sender: !is_sender_trusted,
     };
     // The replica is this agent's copy of the planners' shared state, which travels in RPC messages. This discards what
     // it holds about any other cluster.

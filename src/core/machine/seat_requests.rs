@@ -13,6 +13,10 @@ impl Machine {
     /// An answer with `create` may leave only once the machine [`Self::is_durable`].
     pub fn ask_for_peers(&mut self, asker: Asker, now: Instant) -> Result<Peers, NoPeers> {
         let view = surroundings!(self).view_for_server(&self.voters.succession)?;
+        if self.seeds.is_address_pending && !view.is_listed_by_server {
+            return Err(NoPeers::AddressPending(self.gossip.me().addr().ip()));
+        }
+
         let answer = self.voters.succession.peers(asker, &view, now);
         if asker == Asker::Observer || view.is_listed_by_server {
             return answer;

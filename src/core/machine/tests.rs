@@ -327,7 +327,7 @@ fn peer_view_goes_stale_when_seeds_change_and_follows_a_failure_at_once() {
     let now = now();
     let mut machine = machine(now);
     add_member(&mut machine, PEER, MemberStatus::Alive, now);
-    let is_view_stale = |machine: &Machine| machine.peer_view_builder().have_seeds_changed();
+    let is_view_stale = |machine: &Machine| machine.peer_view_builder().have_seeds_changed(now);
 
     // Bootstrap gets its view of the seeds only this once.
     machine.update_peer_view(now);
@@ -859,6 +859,7 @@ fn receive_rpc_from(machine: &mut Machine, from: NodeId, bytes: &[u8], now: Inst
         ..
     } = machine;
     let state = rpc_dispatch::AgentState {
+        is_sender_trusted: true,
         gossip,
         membership,
         cluster: bootstrap.cluster(),

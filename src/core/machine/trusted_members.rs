@@ -1,14 +1,13 @@
-//! Applies [`crate::trust`] to the members that gossip reports, and tells gossip which cluster this node belongs to.
+//! Applies [`crate::trust`] to the members that gossip reports.
 
 use std::time::Instant;
 
 use super::Machine;
 use crate::{
-    gossip::Affiliation,
-    membership::{Member, ReservedTag},
+    membership::{Member, ReservedTag, standing},
     node::NodeId,
     poll_schedule,
-    trust::{Credentials, Trust, TrustSettings},
+    trust::{self, Credentials, Findings, Trust, TrustSettings},
 };
 
 /// Number of servers that tell an ignored member about its refusal.
@@ -106,19 +105,44 @@ impl Machine {
         self.set_tags_if_changed(tags, now);
     }
 
-    pub(super) fn pass_affiliation_to_gossip(&mut self) {
-        let cluster = self.bootstrap_status.cluster.as_ref();
-        let is_voter = cluster.is_some_and(|cluster| cluster.has_voter(self.gossip.me().id));
-        // `succession::abandoned` drops a cluster only if it has had no server, and the group renews its voters.
-        let renews_itself = |member: &Member| ReservedTag::Scope.of(&member.tags).is_some();
-        let may_be_abandoned = self.quorum.voters_alive == 0
-            && !self.bootstrap.has_had_server()
-            && self.membership.members.values().any(renews_itself);
+    /// Returns the members that the next run must trust, most recent first. There are none if gossip has a key.
+    pub fn trusted_ids(&self) -> Vec<NodeId> {
+        self.trust.as_ref().map(Trust::to_store).unwrap_or_default()
+    }
 
-        self.gossip.set_affiliation(Affiliation {
-            lineage: self.bootstrap.known_clusters().collect(),
-            is_voter,
-            may_be_abandoned,
-        });
+    /// Returns what shows that this agent, or some members, may belong to another deployment.
+    pub fn trust_findings(&self) -> Findings {
+        if self.trust.is_none() {
+            return Findings::default();
+        }
+
+        let me = self.gossip.me().id;
+        Findings {
+            ignored_by: self.ignored_by(),
+            unrelated: self.seeds.discovery.unrelated_members(me, &self.membership),
+        }
+    }
+
+    /// Returns false if the other agents would not offer this host to clients, so that it does not offer itself either.
+    pub fn is_trusted_by_others(&self) -> bool {
+        // Nobody tells an agent that only reads.
+        let is_reader = !trust::has_claims(self.gossip.own_metadata());
+        self.ignored_by().is_none() && !(is_reader && self.is_unlisted())
+    }
+
+    /// Returns a member that announces that it ignores this agent.
+    fn ignored_by(&self) -> Option<NodeId> {
+        self.trust.as_ref()?;
+        let me = self.gossip.me().id;
+        let ignores_me = |member: &&Member| {
+            standing::refuses(member, me) || (standing::refuses_more(member) && self.is_unlisted())
+        };
+        let member = self.membership.active().find(ignores_me)?;
+        Some(member.id)
+    }
+
+    fn is_unlisted(&self) -> bool {
+        let trust = self.trust.as_ref();
+        trust.is_some_and(|trust| trust.omits_own_host(credentials!(self)))
     }
 }

@@ -59,7 +59,7 @@ impl Machine {
                 });
         }
 
-        let unanswered = self.peer_view_builder().unresponsive_seeds();
+        let unanswered = self.peer_view_builder().unresponsive_seeds(now);
         let may_bootstrap = !has_cluster && self.bootstrap.may_vote();
         if may_bootstrap {
             self.prepare_ballot(now);
@@ -147,6 +147,7 @@ impl Machine {
     /// Publishes this node's bootstrap summary in its gossip metadata, if it has changed.
     pub(super) fn publish_bootstrap_summary(&mut self, now: Instant) {
         let cluster = self.bootstrap.cluster();
+        let cluster = cluster.filter(|_cluster| !self.withholds_cluster());
         let expectation = self.bootstrap.config().terms.as_ref();
         let mut summary = BootstrapSummary {
             cluster_id: cluster.map(|cluster| cluster.id),
@@ -367,11 +368,13 @@ impl Machine {
             return;
         }
 
+        let builder = self.peer_view_builder();
+        let with_agents = inventory.without_minority(|addr| builder.lacks_agent(addr, now));
         match surroundings!(self).view(&self.voters.succession) {
             Some(view) => self
                 .voters
                 .succession
-                .handle_inventory(inventory, &view, now),
+                .handle_inventory(&with_agents, &view, now),
             None => self
                 .voters
                 .succession
@@ -508,7 +511,7 @@ impl Machine {
         if has_new_voters {
             self.request_trust_review();
         }
-        self.pass_affiliation_to_gossip();
+        self.update_affiliation(now);
     }
 
     /// Returns the members that must not count towards the quorum, because this node has not heard from them recently.

@@ -2,6 +2,7 @@
 
 use std::num::NonZeroU16;
 
+use super::reserved_tag::ReservedTag;
 use crate::{
     bootstrap::{Attestation, ClusterId},
     node::{Endpoints, NodeId, NodeName, Role, Tags},
@@ -77,6 +78,13 @@ impl Default for BootstrapSummary {
 }
 
 impl Metadata {
+    /// Returns true if a server on the member's own host has reported, or has a driver.
+    pub fn has_server(&self) -> bool {
+        self.bootstrap.attestation != Attestation::Silent
+            || self.bootstrap.server_up.is_some()
+            || ReservedTag::Server.of(&self.tags).is_some()
+    }
+
     /// Returns placeholder metadata for a node whose own has not arrived yet.
     pub fn placeholder(id: NodeId) -> Self {
         Self {

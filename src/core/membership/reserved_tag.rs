@@ -26,6 +26,10 @@ macro_rules! reserved_tags {
 }
 
 reserved_tags! {
+    /// Set by an agent without a vote or data that reaches no voter of its cluster.
+    Adrift = "chronik.adrift",
+    /// Two of the agent's seeds, by which the others can tell whether it shares theirs.
+    Anchors = "chronik.anchors",
     /// The way in which each failing check of `--endpoint-check` fails.
     CheckFailures = "chronik.check_failures",
     /// How other agents can run the checks of `--endpoint-check` while this agent is absent.

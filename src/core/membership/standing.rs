@@ -1,7 +1,10 @@
 //! Says how far this agent trusts a member. [`crate::trust`] decides that.
 
-use super::{Member, ReservedTag};
+use super::{Member, Metadata, ReservedTag};
 use crate::node::NodeId;
+
+/// Ends an [`id_list`] that is not complete.
+pub(crate) const AND_MORE: &str = ",+";
 
 /// Why a member is not simply trusted. The member list shows it in [`ReservedTag::Trust`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -10,6 +13,8 @@ pub enum Standing {
     Reader,
     /// It is not trusted, so its role, endpoints and events have no effect.
     Ignored,
+    /// The same, but it has an endpoint or an event, and the providers have been asked about it.
+    Silenced,
     /// It is trusted only because it was before. Its replacement would not be.
     Remembered,
 }
@@ -18,15 +23,21 @@ impl Standing {
     /// Returns the standing of a member of the agent's list, or `None` if it is simply trusted.
     pub fn of(member: &Member) -> Option<Self> {
         let word = ReservedTag::Trust.of(&member.tags)?;
-        [Self::Reader, Self::Ignored, Self::Remembered]
-            .into_iter()
-            .find(|standing| standing.word() == word)
+        [
+            Self::Reader,
+            Self::Ignored,
+            Self::Silenced,
+            Self::Remembered,
+        ]
+        .into_iter()
+        .find(|standing| standing.word() == word)
     }
 
     pub(crate) fn word(self) -> &'static str {
         match self {
             Self::Reader => "reader",
             Self::Ignored => "ignored",
+            Self::Silenced => "silenced",
             Self::Remembered => "remembered",
         }
     }
@@ -34,13 +45,31 @@ impl Standing {
 
 /// Returns true unless the agent's list shows `member` as untrusted.
 pub fn is_trusted(member: &Member) -> bool {
-    !matches!(
+    matches!(Standing::of(member), None | Some(Standing::Remembered))
+}
+
+/// Returns true if `member` is untrusted, although it does more than read.
+pub fn is_ignored(member: &Member) -> bool {
+    matches!(
         Standing::of(member),
-        Some(Standing::Reader | Standing::Ignored)
+        Some(Standing::Ignored | Standing::Silenced)
     )
 }
+
+/// Returns true if `member` has an endpoint, or has recently sent an event.
+pub fn publishes(member: &Metadata) -> bool {
+    !member.endpoints.is_empty() || ReservedTag::Events.of(&member.tags).is_some()
+}
+
+/// Returns true if `member` announces that it ignores more nodes than it names.
+pub(crate) fn refuses_more(member: &Member) -> bool {
+    ReservedTag::Refused
+        .of(&member.tags)
+        .is_some_and(|ids| ids.ends_with(AND_MORE))
+}
+
 /// Returns true if `member` announces that it ignores the node `id`.
-pub fn refuses(member: &Member, id: NodeId) -> bool {
+pub(crate) fn refuses(member: &Member, id: NodeId) -> bool {
     ReservedTag::Refused
         .of(&member.tags)
         .is_some_and(|ids| names(ids, id))

@@ -82,6 +82,9 @@ pub struct AgentStatusReport {
     /// The sender's shared state.
     #[n(5)]
     pub(super) attachment: Option<Box<Attachment>>,
+    /// Present and true if the responding agent ignores the requester's services and events.
+    #[n(6)]
+    pub ignores_requester: Option<bool>,
 }
 
 /// Reachability of one agent from another, according to the last probe.

@@ -11,10 +11,7 @@ use std::{
 };
 
 use crate::{
-    membership::{
-        Member, Membership, ReservedTag, datacenter,
-        standing::{self, Standing},
-    },
+    membership::{Member, Membership, ReservedTag, datacenter, standing},
     node::{NodeId, Role},
     quorum::{Missing, Quorum},
 };
@@ -185,9 +182,7 @@ impl PollView<'_> {
 
     /// Returns when the latest member arrived that is ignored, because no provider has listed it.
     pub(super) fn last_unlisted_arrival(&self) -> Option<Instant> {
-        let ignored = self
-            .others()
-            .filter(|member| Standing::of(member) == Some(Standing::Ignored));
+        let ignored = self.others().filter(|member| standing::is_ignored(member));
         ignored.map(|member| member.since).max()
     }
 

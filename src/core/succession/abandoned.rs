@@ -1,6 +1,6 @@
-//! Recognises a cluster that has ended with its hosts, and that only a bystander or a minority remembers.
+//! Recognises a cluster that has ended with its hosts, and that only a minority remembers.
 //!
-//! A group that returns from zero hosts bootstraps again. An observer, or a voter that was stopped, then tells it of its
+//! A group that returns from zero hosts bootstraps again. A voter that was stopped then tells it of its
 //! predecessor. No server has reported data of that one, so it is dropped once no live member counts as its voter. A
 //! voter gives it up only on the platform's proof that it can never have a majority again.
 

@@ -89,7 +89,7 @@ pub(crate) struct Intent {
 
 impl Intent {
     /// Returns true if `--replace-voters` is in effect.
-    pub(super) fn is_eager(&self) -> bool {
+    pub(crate) fn is_eager(&self) -> bool {
         self.participation == Participation::Successor && !self.is_in_maintenance
     }
 

@@ -38,6 +38,22 @@ pub struct Inventory {
 }
 
 impl Inventory {
+    /// Leaves out the hosts that are known to lack an agent, unless they are half of all or more. They still exist, but
+    /// cannot have a quorum.
+    pub(crate) fn without_minority(&self, lacks_agent: impl Fn(SocketAddr) -> bool) -> Self {
+        let mut inventory = self.clone();
+        let idle = inventory.hosts.extract_if(.., |_, addrs| {
+            !addrs.is_empty() && addrs.iter().copied().all(&lacks_agent)
+        });
+        let idle = Vec::from_iter(idle.map(|(instance, _)| instance));
+        if idle.len() >= inventory.hosts.len() {
+            return self.clone();
+        }
+
+        inventory.existing.extend(idle);
+        inventory
+    }
+
     /// Returns all agents that could be voters. Fails if there may be others, out of this node's sight.
     pub(super) fn electorate(
         &self,

@@ -76,6 +76,10 @@ pub enum NoPeers {
     ListedByServer,
     #[error("this agent has just started, and has not heard from most voters yet")]
     Starting,
+    #[error(
+        "this agent may be about to give up its address {0}: bring the network up, or set --advertise"
+    )]
+    AddressPending(IpAddr),
     #[error("this host holds none of the {0} seats: it gets one when a voter is permanently gone")]
     NoSeat(usize),
     #[error(
@@ -381,8 +385,11 @@ impl Seating<'_> {
         }
     }
 
+    /// Returns the address of a member, unless it is another host's loopback address, which that is about to give up.
     pub(super) fn ip_of(&self, id: NodeId) -> Option<IpAddr> {
-        Some(self.view.membership.members.get(&id)?.addr.ip())
+        let ip_of = |id| Some(self.view.membership.members.get(&id)?.addr.ip());
+        let is_on_loopback = ip_of(self.me).is_some_and(|own| own.is_loopback());
+        ip_of(id).filter(|ip| is_on_loopback || !ip.is_loopback())
     }
 
     /// Returns the seat for which this host answers before the ballots have passed it on, so that its server can restart

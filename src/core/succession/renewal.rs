@@ -64,7 +64,7 @@ pub enum RenewalRefused {
          `chronik-agent status` says; if it is gone, restart this agent and retry"
     )]
     IncompatiblePeer(SocketAddr),
-    #[error("no live host can take a seat: start one with --bootstrap-expect {0}")]
+    #[error("no live host of this cluster can take a seat: start one with --bootstrap-expect {0}")]
     NoHosts(usize),
 }
 

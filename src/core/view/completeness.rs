@@ -10,7 +10,7 @@ use std::{
 use super::{host::Host, inputs::ViewInputs, usable::Completeness};
 use crate::{
     discovery::ProviderSeeds,
-    membership::{Member, MemberStatus, standing::Standing},
+    membership::{Member, MemberStatus, standing},
     node::NodeId,
 };
 
@@ -67,7 +67,9 @@ impl CompletenessRule {
         self.live_members = live_members;
 
         if is_searching(inputs, now - self.started_at)
-            || (before == Completeness::Joining && awaits_first_listing(inputs))
+            || (before == Completeness::Joining
+                && awaits_first_listing(inputs)
+                && !trusts_another(inputs))
             || hears_nobody(inputs, now)
             || has_lost_the_others(inputs, hosts, now)
         {
@@ -114,7 +116,11 @@ impl CompletenessRule {
         let lacks_details = |host: &Host| {
             host.has_pending_probe(now) || (host.member.status.is_active() && !host.has_metadata)
         };
-        if misses_remembered || misses_seed || hosts.values().any(lacks_details) {
+        if misses_remembered
+            || misses_seed
+            || awaits_first_listing(inputs)
+            || hosts.values().any(lacks_details)
+        {
             return SETTLE_TIME;
         }
         Duration::ZERO
@@ -138,8 +144,13 @@ fn is_searching(inputs: &ViewInputs<'_>, uptime: Duration) -> bool {
 
 /// Returns true if this agent ignores a member that a provider may list once it answers.
 fn awaits_first_listing(inputs: &ViewInputs<'_>) -> bool {
-    let is_ignored = |member| Standing::of(member) == Some(Standing::Ignored);
-    inputs.providers.iter().any(|seeds| !seeds.has_answered()) && inputs.others().any(is_ignored)
+    inputs.providers.iter().any(|seeds| !seeds.has_answered())
+        && inputs.others().any(standing::is_ignored)
+}
+
+fn trusts_another(inputs: &ViewInputs<'_>) -> bool {
+    let mut members = inputs.membership.members.values();
+    members.any(|member| member.id != inputs.me.id && standing::is_trusted(member))
 }
 
 /// Returns true if the members that gossip still lists as live have all fallen silent.

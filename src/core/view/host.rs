@@ -1,7 +1,6 @@
 //! Decides whether clients can use one member's host, from its agent's announcement or from probes.
 
 use std::{
-    collections::BTreeSet,
     net::IpAddr,
     sync::Arc,
     time::{Duration, Instant},
@@ -11,23 +10,20 @@ use super::{
     absence::{Absence, AgentState},
     inputs::ViewInputs,
     probe_series::{Finding, VacancyExcuse},
-    usable::{Completeness, UsableMember, UsableServer},
+    usable::Completeness,
+    usable_member::{UsableMember, UsableServer},
 };
 use crate::{
     gossip::Silence,
-    membership::{Member, MemberStatus, check_results, standing::Standing},
-    mode::shows_server,
-    node::{EndpointName, Endpoints, Role},
+    membership::{Member, MemberStatus, check_results, standing},
+    node::{Endpoints, Role},
 };
 
 /// Time for which a host has the benefit of the doubt. It outlasts a blip, a pause and a quick restart.
 pub(super) const GRACE_TIME: Duration = Duration::from_secs(5);
-/// Time for which a service stays listed after its agent has left. It covers an upgrade of the package or the image.
+/// Time for which an agent that has left is expected back. It covers an upgrade of the package or the image.
 const HOLD_AFTER_LEAVE: Duration = Duration::from_secs(60);
-/// The same after a failure, if no other host offers the service. It is Kubernetes' longest delay before a restart, and
-/// is limited because a host without an agent cannot be drained.
-const HOLD_AFTER_FAILURE: Duration = Duration::from_secs(300);
-/// The same for a host with a server, while no verdict would reveal that the server hangs.
+/// The same for a host with a server, from the last verdict that found no fault with it.
 const HOLD_WITHOUT_VERDICT: Duration = Duration::from_secs(120);
 
 /// This agent's own situation during one update.
@@ -162,8 +158,8 @@ impl Host {
             self.absence = None;
         }
 
-        let may_stay = self.is_familiar && !self.is_replaced && self.is_within_hold(now);
-        let is_wanted = situation.probes_services || shows_server(&self.member);
+        let may_stay = self.is_familiar && !self.is_replaced;
+        let is_wanted = situation.probes_services || self.member.has_server();
         if self.absence.is_none() && may_stay && is_wanted {
             let absence = Absence::new(
                 &self.member,
@@ -199,15 +195,9 @@ impl Host {
     }
 
     /// Returns the host's entry in the view, if it has one. `has_lost_only_gossip` is true if this agent is cut off,
-    /// but reaches the services of other hosts. If the host's agent has crashed, the entry lacks the `dispensable` endpoints.
-    pub(super) fn usable(
-        &self,
-        has_lost_only_gossip: bool,
-        dispensable: &BTreeSet<EndpointName>,
-        now: Instant,
-    ) -> Option<UsableMember> {
-        let is_ignored = Standing::of(&self.member) == Some(Standing::Ignored);
-        if self.is_replaced || self.is_misaddressed || is_ignored {
+    /// but reaches the services of other hosts.
+    pub(super) fn usable(&self, has_lost_only_gossip: bool, now: Instant) -> Option<UsableMember> {
+        if self.is_replaced || self.is_misaddressed || !standing::is_trusted(&self.member) {
             return None;
         }
         let is_active = self.member.status.is_active();
@@ -235,8 +225,7 @@ impl Host {
                     self.shows_life(finding, now)
                 }
             };
-            let is_withdrawn = self.has_crashed(now) && dispensable.contains(name);
-            if is_usable && !is_withdrawn {
+            if is_usable {
                 endpoints.insert(name.clone(), self.announced.endpoints[name].clone());
             }
         }
@@ -259,9 +248,19 @@ impl Host {
         })
     }
 
-    /// Returns true if the agent has gone without notice, so that nothing shows who answers the probes at its address.
-    pub(super) fn has_crashed(&self, now: Instant) -> bool {
-        self.member.status == MemberStatus::Failed && !self.is_confirmed && !self.is_in_grace(now)
+    /// Returns true if the agent has crashed, or has left and not returned, so that nothing shows who answers the probes
+    /// at its address.
+    pub(super) fn has_lost_agent(&self, now: Instant) -> bool {
+        let hold = if self.member.has_server() {
+            HOLD_WITHOUT_VERDICT
+        } else {
+            HOLD_AFTER_LEAVE
+        };
+        match self.member.status {
+            MemberStatus::Alive | MemberStatus::Suspect => false,
+            MemberStatus::Failed => !self.is_confirmed && !self.is_in_grace(now),
+            MemberStatus::Left => now >= self.hold_start() + hold,
+        }
     }
 
     pub(super) fn record_listing(&mut self, is_listed: bool, completeness: Completeness) {
@@ -297,18 +296,6 @@ impl Host {
         };
         let is_within_silence = (silence.began..ended).contains(&absence.started_at);
         is_within_silence && !absence.has_working_service() && self.is_in_grace(ended)
-    }
-
-    fn is_within_hold(&self, now: Instant) -> bool {
-        let hold = match self.member.status {
-            MemberStatus::Alive | MemberStatus::Suspect => return true,
-            MemberStatus::Left | MemberStatus::Failed if shows_server(&self.member) => {
-                HOLD_WITHOUT_VERDICT
-            }
-            MemberStatus::Left => HOLD_AFTER_LEAVE,
-            MemberStatus::Failed => HOLD_AFTER_FAILURE,
-        };
-        now < self.hold_start() + hold
     }
 
     pub(super) fn hold_start(&self) -> Instant {
@@ -396,6 +383,7 @@ fn describe(member: &Member) -> UsableMember {
     UsableMember {
         role: member.role,
         is_draining: check_results::is_draining(member),
+        has_lost_agent: false,
         server: Arc::new(UsableServer::of(member, None)),
     }
 }

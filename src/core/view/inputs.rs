@@ -12,6 +12,8 @@ use crate::{
 pub struct ViewInputs<'a> {
     pub me: &'a Peer,
     pub membership: &'a Membership,
+    /// False if the other agents do not offer this host.
+    pub is_trusted: bool,
     /// True once this agent has heard from another.
     pub has_joined: bool,
     /// True if gossip may be outdated, as after a pause or without any message.

@@ -475,6 +475,7 @@ mod tests {
         let usable = members.iter().map(|member| UsableMember {
             role: member.role,
             is_draining: false,
+            has_lost_agent: false,
             server: UsableServer::of(member, None).into(),
         });
         View::new(completeness, usable.collect())

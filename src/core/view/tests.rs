@@ -1,7 +1,7 @@
 //! Checks the limits and the long waits of one agent's view. The simulator's `usable_members` checks whole fleets.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
     sync::Arc,
     time::{Duration, Instant},
@@ -35,19 +35,38 @@ const OPEN: ProbeOutcome = ProbeOutcome::Open { was_seen: false };
 const THIS_AGENT: u8 = 1;
 
 #[test]
-fn crashed_agents_service_stays_for_five_minutes_only_while_no_other_host_offers_it() {
-    let mut agent = TestAgent::with_live_peers([2, 3]);
-    agent.metadata(THIS_AGENT).endpoints.clear();
-    agent.set_peer_status(3, Failed);
-    agent.advance_seconds(5);
-    assert_eq!(agent.view_members(), [THIS_AGENT, 2]);
+fn hosts_without_agents_stay_while_fewer_than_half_have_one() {
+    for status in [Failed, Left] {
+        for (lost, offered) in [(1, 5), (3, 3), (4, 6), (5, 6)] {
+            let mut agent = TestAgent::with_live_peers(2..=7);
+            agent.metadata(THIS_AGENT).endpoints.clear();
+            agent.gossip_probe_result = Refused;
 
-    agent.metadata(2).endpoints.clear();
-    agent.advance_seconds(294);
-    assert_eq!(agent.view_members(), [THIS_AGENT, 2, 3]);
+            agent.set_peer_statuses(2..2 + lost, status);
+            agent.advance_seconds(3_600);
 
-    agent.advance_seconds(1);
-    assert_eq!(agent.view_members(), [THIS_AGENT, 2]);
+            assert_eq!(agent.view_completeness(), Complete);
+            assert_eq!(agent.view_members().len() - 1, offered, "{lost} {status:?}");
+            assert_eq!(agent.tracker.current().working().len(), 7);
+        }
+    }
+}
+
+#[test]
+fn ignored_member_delays_the_answers_only_while_nobody_is_trusted() {
+    for (trusted, expected) in [(vec![3], Complete), (vec![], Joining)] {
+        let mut agent = TestAgent::with_live_peers(trusted);
+        let silent = ProviderSeeds::new("aws", String::new(), ProviderTraits::default());
+        agent.tracker = ViewTracker::new(&BTreeMap::new(), agent.now);
+        agent.providers = vec![silent.into()];
+        ReservedTag::Trust.write(&mut agent.metadata(2).tags, Some("ignored"));
+        ReservedTag::Trust.write(&mut agent.metadata(4).tags, Some("reader"));
+
+        agent.advance_seconds(5);
+
+        assert_eq!(agent.view_completeness(), expected);
+        assert!(!agent.is_listed(id(2)) && !agent.is_listed(id(4)));
+    }
 }
 
 /// A peer's agent stops, but the service on its host keeps accepting connections.
@@ -539,7 +558,7 @@ fn service_returns_without_its_agent_only_if_its_port_has_stayed_open() {
         agent.advance_seconds(3);
 
         let case = format!("{check}: {failure:?}, proxy: {is_behind_proxy}");
-        assert_eq!(agent.tracker.is_listed(id(3)), returns, "{case}");
+        assert_eq!(agent.is_listed(id(3)), returns, "{case}");
     }
 }
 
@@ -558,7 +577,7 @@ fn failed_probe_is_excused_by_a_silence_only_if_that_was_not_over_before() {
         agent.service_probe_result = OPEN;
         agent.advance_seconds(2);
 
-        assert_eq!(agent.tracker.is_listed(id(3)), returns);
+        assert_eq!(agent.is_listed(id(3)), returns);
     }
 }
 
@@ -577,7 +596,7 @@ fn probes_start_again_after_a_short_outage_of_this_agent() {
         agent.service_probe_result = OPEN;
         agent.set_peer_status(3, Failed);
 
-        assert_eq!(agent.tracker.is_listed(id(3)), returns);
+        assert_eq!(agent.is_listed(id(3)), returns);
     }
 }
 
@@ -599,11 +618,7 @@ fn survivor_of_a_pair_excuses_a_blip_but_no_refusal() {
         agent.service_probe_result = OPEN;
         agent.advance_seconds(2);
 
-        assert_eq!(
-            agent.tracker.is_listed(id(2)),
-            returns,
-            "{failure:?}, {seconds} s"
-        );
+        assert_eq!(agent.is_listed(id(2)), returns, "{failure:?}, {seconds} s");
     }
 }
 
@@ -635,7 +650,7 @@ fn host_that_answers_only_a_repeated_syn_is_not_the_member() {
         agent.tracker.handle_probe(probes[0].id, OPEN, agent.now);
         agent.update_tracker();
 
-        assert_eq!(agent.tracker.is_listed(id(3)), stays, "{delay_ms} ms");
+        assert_eq!(agent.is_listed(id(3)), stays, "{delay_ms} ms");
     }
 }
 
@@ -666,7 +681,7 @@ fn unreachable_member_is_probed_only_at_an_address_that_is_its_own() {
             agent.set_peer_status(3, status);
             agent.advance_seconds(10);
 
-            assert_eq!(agent.tracker.is_listed(id(3)), is_proven, "{status:?}");
+            assert_eq!(agent.is_listed(id(3)), is_proven, "{status:?}");
             assert_eq!(agent.started.is_empty(), !is_proven, "{status:?}");
         }
     }
@@ -703,12 +718,12 @@ fn verdict_keeps_a_server_beside_a_frozen_agent_beyond_the_hold() {
 fn update_reports_each_change_once() {
     let mut agent = TestAgent::with_live_peers([2]);
     assert!(!agent.update_tracker());
-    assert!(!agent.tracker.is_listed(id(3)));
+    assert!(!agent.is_listed(id(3)));
 
     agent.member(3);
     assert!(agent.update_tracker());
     assert!(!agent.update_tracker());
-    assert!(agent.tracker.is_listed(id(3)));
+    assert!(agent.is_listed(id(3)));
 }
 
 #[test]
@@ -929,7 +944,7 @@ fn suspect_member_gets_a_new_grace_period_only_if_it_has_restarted() {
         agent.member(3).epoch.0 += u64::from(has_restarted);
         agent.update_view();
 
-        assert_eq!(agent.tracker.is_listed(id(3)), has_restarted);
+        assert_eq!(agent.is_listed(id(3)), has_restarted);
     }
 }
 
@@ -954,7 +969,7 @@ fn waits_for_a_silent_host_grow_with_its_round_trip_time() {
         agent.now = now;
         agent.update_tracker();
 
-        assert_eq!(agent.tracker.is_listed(id(3)), is_listed);
+        assert_eq!(agent.is_listed(id(3)), is_listed);
         assert!(agent.tracker.next_update() > Some(now));
     }
 }
@@ -1027,7 +1042,7 @@ fn endpoint_on_another_host_outlives_a_closed_port_for_five_seconds() {
 
         agent.service_probe_result = Refused;
         agent.advance_seconds(4);
-        assert_eq!(agent.tracker.is_listed(id(3)), stays, "{case}");
+        assert_eq!(agent.is_listed(id(3)), stays, "{case}");
 
         agent.advance_seconds(1);
         assert_eq!(agent.view_members(), [THIS_AGENT, 2], "{case}");
@@ -1110,7 +1125,7 @@ fn long_silence_is_excused_only_if_the_agent_is_cut_off_and_the_service_had_resp
         agent.advance_seconds(2);
 
         assert_eq!(
-            agent.tracker.is_listed(id(3)),
+            agent.is_listed(id(3)),
             returns,
             "{failed_peers:?}, {first_outcome:?}"
         );
@@ -1242,6 +1257,7 @@ impl TestAgent {
         let inputs = ViewInputs {
             me: &Peer::new(id(THIS_AGENT), addr(THIS_AGENT), self.epoch, 0),
             membership: &self.membership,
+            is_trusted: true,
             has_joined: self.has_joined,
             is_stale: self.is_stale,
             last_silence: self.last_silence,
@@ -1274,6 +1290,10 @@ impl TestAgent {
             .iter()
             .filter(|probe| probe.kind != ProbeKind::Agent && probe.addr.port() != CLOSED_PORT)
             .collect()
+    }
+
+    fn is_listed(&self, id: NodeId) -> bool {
+        self.tracker.current().member(id).is_some()
     }
 
     fn listed(&self, number: u8) -> &UsableMember {

@@ -1,7 +1,7 @@
 //! Keeps the [`View`] current, and asks for the probes on which it depends.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     net::SocketAddr,
     sync::Arc,
     time::{Duration, Instant},
@@ -14,11 +14,12 @@ use super::{
     list_pacer::Activity,
     probe::{Probe, ProbeId, ProbeOutcome},
     usable::{Completeness, View},
+    usable_member::UsableMember,
 };
 use crate::{
     gossip::Silence,
     membership::{Member, MemberStatus, Membership},
-    node::{EndpointName, NodeId},
+    node::NodeId,
 };
 
 /// With more live members, only agents that have clients probe, so that a service is not flooded when its agent restarts.
@@ -76,8 +77,10 @@ impl ViewTracker {
         membership.index + self.completeness_changes
     }
 
-    pub fn is_listed(&self, id: NodeId) -> bool {
-        self.hosts.get(&id).is_some_and(|host| host.is_listed)
+    /// Returns true if some answer may contain the member `id`.
+    pub fn is_working(&self, id: NodeId) -> bool {
+        let working = &self.current.working;
+        working.binary_search_by_key(&id, |host| host.id).is_ok()
     }
 
     pub fn activity(&self) -> Activity {
@@ -274,50 +277,29 @@ impl ViewTracker {
                 .values()
                 .any(|host| host.is_unaccounted_for() && host.is_serving(now));
 
-        // To an agent that is cut off, all others look crashed.
-        let dispensable = if is_cut_off {
-            BTreeSet::new()
-        } else {
-            self.dispensable_endpoints(now)
-        };
-
-        let mut members = Vec::with_capacity(self.hosts.len());
-        for host in self.hosts.values_mut() {
-            let usable = host.usable(has_lost_only_gossip, &dispensable, now);
-            host.record_listing(usable.is_some(), completeness);
-            members.extend(usable);
+        let mut working = Vec::with_capacity(self.hosts.len());
+        for host in self.hosts.values() {
+            let is_hidden = host.member.id == inputs.me.id && !inputs.is_trusted;
+            if !is_hidden && let Some(usable) = host.usable(has_lost_only_gossip, now) {
+                // To an agent that is cut off, all others look crashed.
+                working.push(UsableMember {
+                    has_lost_agent: !is_cut_off && host.has_lost_agent(now),
+                    ..usable
+                });
+            }
         }
-        if completeness == self.current.completeness && members == self.current.by_id {
+        if completeness == self.current.completeness && working == self.current.working {
             return false;
         }
 
-        let lists_others = members.iter().any(|member| member.id != inputs.me.id);
-        self.current = Arc::new(View {
-            is_sole_survivor: is_cut_off && !lists_others,
-            ..View::new(completeness, members)
-        });
+        let mut view = View::new(completeness, working);
+        let lists_others = view.members.iter().any(|member| member.id != inputs.me.id);
+        view.is_sole_survivor = is_cut_off && !lists_others;
+        for (id, host) in &mut self.hosts {
+            host.record_listing(view.member(*id).is_some(), completeness);
+        }
+        self.current = Arc::new(view);
         true
-    }
-
-    /// Returns the endpoints for which clients do not need the hosts of crashed agents, because another host offers them.
-    fn dispensable_endpoints(&self, now: Instant) -> BTreeSet<EndpointName> {
-        let mut names = BTreeSet::new();
-        let hosts = self.hosts.values();
-        if !hosts
-            .clone()
-            .any(|host| host.has_crashed(now) && host.is_serving(now))
-        {
-            return names;
-        }
-
-        for host in hosts.filter(|host| !host.has_crashed(now)) {
-            if let Some(usable) = host.usable(false, &BTreeSet::new(), now)
-                && !usable.is_draining
-            {
-                names.extend(usable.endpoints.keys().cloned());
-            }
-        }
-        names
     }
 
     fn assess_activity(&self, view: &View, now: Instant) -> Activity {

@@ -28,7 +28,6 @@ use std::{
 use chronik_core::{
     gossip::Peer,
     machine::Machine,
-    membership::standing,
     signing::NodeKey,
     wire::{KeyChange, Keyring, MAX_DATAGRAM},
 };
@@ -46,7 +45,7 @@ use self::{
     timerfd::DeadlineTimer, udp::DatagramsEnd,
 };
 use super::{
-    address::bridge_watch::BridgeWatch,
+    address::{address_watch::StandIn, bridge_watch::BridgeWatch},
     checks::{absent_members::ProbeReport, crash_watch::CrashWatch},
     events::dispatch::Dispatcher,
     publishing::publish_snapshots::{Publisher, SnapshotSources},
@@ -231,6 +230,11 @@ impl EventLoop {
     /// Makes the event loop watch for a container bridge that hides the advertised address.
     pub(super) fn set_bridge_watch(&mut self, watch: BridgeWatch) {
         self.announcer.bridge_watch = Some(watch);
+    }
+
+    /// Makes the event loop hold back the advertised address while it only stands in for a better one.
+    pub(super) fn set_stand_in(&mut self, stand_in: StandIn) {
+        self.announcer.stand_in = Some(stand_in);
     }
 
     /// Sets the handlers that receive the agent's events.
@@ -633,11 +637,11 @@ impl EventLoop {
         // fault may run under a temporary identity, whose members must not replace the cached peers of the stored one.
         if !is_leaving && self.machine.fault().is_none() {
             let members = self.machine.membership().members.values();
-            // The next run trusts the cached members.
-            let others =
-                members.filter(|member| member.id != self.about.id && standing::is_trusted(member));
-            let listed = others.filter(|member| self.sources.view.tracker.is_listed(member.id));
-            self.peer_cache.save_if_changed(listed, now);
+            let tracker = &self.sources.view.tracker;
+            let working = members
+                .filter(|member| member.id != self.about.id && tracker.is_working(member.id));
+            self.peer_cache
+                .save_if_changed(working, || self.machine.trusted_ids(), now);
         }
     }
 

@@ -114,6 +114,10 @@ async fn run_until_restart(
     let is_first_choice = hints.preferred.is_none() && !is_outer;
     let may_return_to_previous_ip = is_automatic && is_first_choice;
     let follows_seeds = agent.may_change_address && is_first_choice;
+    if may_return_to_previous_ip {
+        let stand_in = address_watch::StandIn::new(current, previous_ip);
+        agent.event_loop.set_stand_in(stand_in);
+    }
 
     if may_use_outer_address(&config) && !is_outer && !agent.is_quarantined() {
         // A server that has run at this address may be known by it, to the other containers on its bridge.
@@ -172,7 +176,7 @@ async fn run_until_restart(
                 );
                 hints.outer.push(outer);
             }
-            () = pending_key::wait_for_rollout(&handle), if has_pending_key => {
+            () = pending_key::wait_for_rollout(&handle, &config), if has_pending_key => {
                 tracing::info!("no member lacks the new gossip key; the agent begins to use it");
                 *key_use = KeyUse::AtOnce;
             }

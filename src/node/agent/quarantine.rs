@@ -34,7 +34,7 @@ use zeroize::Zeroizing;
 use self::search::Search;
 use super::{configuration::core_settings, error::AgentError, seeds::seed_polling};
 use crate::{
-    config::{Config, DEFAULT_GOSSIP_PORT},
+    config::Config,
     handle::{Handle, live_config::LiveConfig},
     net::advertise::InterfaceAddr,
     storage::{
@@ -326,7 +326,10 @@ fn infer_home(state: &StateDir, node: Option<&NodeRecord>, here: &Location) -> O
 }
 
 /// Returns the gossip encryption for the search, or `None` without a key file.
-fn load_encryption(config: &Config, rng: &mut StdRng) -> Result<Option<Encryption>, AgentError> {
+pub(super) fn load_encryption(
+    config: &Config,
+    rng: &mut StdRng,
+) -> Result<Option<Encryption>, AgentError> {
     let Some(path) = &config.encrypt_key_file else {
         return Ok(None);
     };
@@ -416,7 +419,7 @@ async fn poll_seeds(config: &Config) -> Option<Vec<SocketAddr>> {
     let reach = seed_polling::reach(config);
     let mut polls = Vec::new();
     for spec in &config.retry_join {
-        let provider = spec.connect_within(reach, DEFAULT_GOSSIP_PORT).ok()?;
+        let provider = spec.connect_within(reach, config.seed_port()).ok()?;
         polls.push(async move { timeout(PROVIDER_TIMEOUT, provider.discover()).await });
     }
 

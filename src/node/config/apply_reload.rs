@@ -185,7 +185,7 @@ mod tests {
         assert_eq!(
             message,
             [
-                "--join is unset, and was 10.0.0.9:7946",
+                "--join is unset, and was 10.0.0.9",
                 "--endpoint is raft=:5001, and was unset",
                 "--tag is zone=b, and was zone=a",
                 "--bind stays 10.0.0.1:1 until a restart, and is 10.0.0.1:2 then",

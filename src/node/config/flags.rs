@@ -700,8 +700,8 @@ fn set_join(flags: &mut ConfigBuilder, given: &RawFlagValues) -> Result<(), Conf
     flags.join_names.clear();
     for seed in seeds {
         match seed {
-            SeedAddr::Ip(addr) => flags.join.push(addr),
-            SeedAddr::Name(name) => flags.join_names.push(name),
+            SeedAddr::Ip(ip, Some(port)) => flags.join.push((ip, port).into()),
+            SeedAddr::Ip(_, None) | SeedAddr::Name(..) => flags.join_names.push(seed.to_string()),
         }
     }
     Ok(())

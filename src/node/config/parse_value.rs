@@ -23,11 +23,11 @@ use super::address::{Advertise, DEFAULT_GOSSIP_PORT, DEFAULT_HTTP_PORT, Endpoint
 
 const LOG_LEVELS: [&str; 6] = ["error", "warn", "info", "debug", "trace", "off"];
 
-/// Parses a peer's IP address and port. The port defaults to the gossip port.
-pub(crate) fn gossip_addr(text: &str) -> Option<SocketAddr> {
+/// Parses a peer's IP address and port.
+pub(crate) fn gossip_addr(text: &str, default_port: u16) -> Option<SocketAddr> {
     let (ip, port) = ip_and_port(text)?;
     let port = nonzero(port).ok()?;
-    Some(SocketAddr::new(ip, port.unwrap_or(DEFAULT_GOSSIP_PORT)))
+    Some(SocketAddr::new(ip, port.unwrap_or(default_port)))
 }
 
 pub(super) fn bind(text: &str) -> Result<SocketAddr, String> {
@@ -422,8 +422,10 @@ pub(super) fn parse_bool(text: &str) -> Result<bool, String> {
 
 /// Parses the IP address or host name of another agent.
 pub fn seed_addr(text: &str) -> Result<SeedAddr, String> {
-    if let Some(addr) = gossip_addr(text) {
-        return Ok(SeedAddr::Ip(addr));
+    if let Some((ip, port)) = ip_and_port(text)
+        && let Ok(port) = nonzero(port)
+    {
+        return Ok(SeedAddr::Ip(ip, port));
     }
     if let Some(port) = bad_port(text) {
         return Err(invalid_port(port));
@@ -432,8 +434,7 @@ pub fn seed_addr(text: &str) -> Result<SeedAddr, String> {
     if let Ok(Address { host, port }) = authority(text).parse()
         && let Host::Name(name) = host
     {
-        let port = port.map_or(DEFAULT_GOSSIP_PORT, NonZeroU16::get);
-        return Ok(SeedAddr::Name(format!("{name}:{port}")));
+        return Ok(SeedAddr::Name(name.to_string(), port.map(NonZeroU16::get)));
     }
 
     let problem = "is not an IP address or a host name; write 10.0.0.1 or node1:7946; \
@@ -441,12 +442,22 @@ pub fn seed_addr(text: &str) -> Result<SeedAddr, String> {
     Err(problem.to_owned())
 }
 
-/// A value of `--join`.
+/// A value of `--join`. Without a port, it means the agent's own gossip port.
 #[derive(Debug, PartialEq, Eq)]
 pub enum SeedAddr {
-    Ip(SocketAddr),
-    /// `NAME:PORT`.
-    Name(String),
+    Ip(IpAddr, Option<u16>),
+    Name(String, Option<u16>),
+}
+
+impl std::fmt::Display for SeedAddr {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Ip(ip, Some(port)) => SocketAddr::new(*ip, *port).fmt(f),
+            Self::Ip(ip, None) => ip.fmt(f),
+            Self::Name(name, Some(port)) => write!(f, "{name}:{port}"),
+            Self::Name(name, None) => name.fmt(f),
+        }
+    }
 }
 
 pub(super) fn file_name(text: &str) -> Result<PathBuf, String> {
@@ -547,9 +558,9 @@ mod tests {
     fn port_0_is_valid_for_bind_but_not_for_peers() {
         assert_eq!(bind("127.0.0.1:0"), Ok("127.0.0.1:0".parse().unwrap()));
         assert_eq!(bind("[::1]:0"), Ok("[::1]:0".parse().unwrap()));
-        assert_eq!(gossip_addr("10.0.0.1:0"), None);
+        assert_eq!(gossip_addr("10.0.0.1:0", 7946), None);
         assert_eq!(
-            gossip_addr("10.0.0.1"),
+            gossip_addr("10.0.0.1", 7946),
             Some("10.0.0.1:7946".parse().unwrap())
         );
     }

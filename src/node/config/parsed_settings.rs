@@ -36,7 +36,7 @@ pub struct ConfigBuilder {
     pub retry_join: Vec<Spec>,
     /// `--join`: static seed addresses.
     pub join: Vec<SocketAddr>,
-    /// `--join`: static seeds that are host names, as `NAME:PORT`.
+    /// `--join`: static seeds that are host names or lack a port, as `HOST[:PORT]`.
     pub join_names: Vec<String>,
     /// `--bootstrap-expect`: the number of servers that bootstrap the cluster.
     pub bootstrap_expect: Option<NonZeroU16>,

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, sync::OnceLock};
 
-use chronik_core::view::UsableMember;
+use chronik_core::view::{self, UsableMember};
 
 use super::{names::Names, record::Record};
 
@@ -65,11 +65,23 @@ impl Branches {
 
         let branch = self.by_label.get(label)?;
         let names = branch.names.get_or_init(|| {
-            let mut names = Names::default();
+            let mut hosts = BTreeMap::<String, Vec<&UsableMember>>::new();
             for position in &branch.members {
-                match self.parent {
-                    Parent::Node => add_node(&mut names, &members[*position]),
-                    Parent::Tag => add_tags(&mut names, &members[*position], label),
+                let member = &members[*position];
+                for name in self.parent.names_of(member, label) {
+                    let name = name.to_ascii_lowercase();
+                    hosts.entry(name).or_default().push(member);
+                }
+            }
+
+            let mut names = Names::default();
+            for (name, hosts) in hosts {
+                for member in view::offered(hosts.into_iter()) {
+                    // This name stands for the host, whatever the state of its services.
+                    if matches!(self.parent, Parent::Node) {
+                        names.group(&name).add_address(member.ip);
+                    }
+                    names.add_member(&name, &member);
                 }
             }
             names
@@ -84,19 +96,17 @@ impl Branches {
     }
 }
 
-fn add_node(names: &mut Names, member: &UsableMember) {
-    // This name stands for the host, whatever the state of its services.
-    let name = format!("{}.node.", member.name);
-    names.group(&name).add_address(member.ip);
-    names.add_member(&name, member);
-}
-
-/// Adds the names of the tags whose keys end with `label`.
-fn add_tags(names: &mut Names, member: &UsableMember, label: &str) {
-    for (key, value) in member.tags.iter() {
-        if last_label(key.as_str()).eq_ignore_ascii_case(label) {
-            names.add_member(&format!("{key}.tag."), member);
-            names.add_member(&format!("{value}.{key}.tag."), member);
+impl Parent {
+    /// Returns the names of `member` below this parent that have `label` before the parent's.
+    fn names_of(self, member: &UsableMember, label: &str) -> Vec<String> {
+        match self {
+            Self::Node => vec![format!("{}.node.", member.name)],
+            Self::Tag => member
+                .tags
+                .iter()
+                .filter(|(key, _)| last_label(key.as_str()).eq_ignore_ascii_case(label))
+                .flat_map(|(key, value)| [format!("{key}.tag."), format!("{value}.{key}.tag.")])
+                .collect(),
         }
     }
 }

@@ -397,14 +397,14 @@ fn query_builds_the_same_few_names_in_any_fleet() {
 
 #[test]
 fn dotted_names_and_keys_that_share_a_label_keep_their_own_hosts() {
-    let mut view = view(2, ipv4);
+    let mut members = view(2, ipv4).members;
     let names_and_keys = [("A.Example", "app.tier"), ("b.example", "tier")];
-    for (member, (name, key)) in view.members.iter_mut().zip(names_and_keys) {
+    for (member, (name, key)) in members.iter_mut().zip(names_and_keys) {
         let server = Arc::make_mut(&mut member.server);
         server.name = name.parse().unwrap();
         server.tags = Tags::from([(key.parse().unwrap(), "v1.2".to_owned())]).into();
     }
-    let zone = zone_of(view);
+    let zone = zone_of(View::new(Completeness::Complete, members));
 
     for (name, expected) in [
         ("a.example.node.", vec!["10.0.0.1"]),
@@ -417,15 +417,33 @@ fn dotted_names_and_keys_that_share_a_label_keep_their_own_hosts() {
     }
 }
 
+#[test]
+fn host_without_an_agent_stays_in_the_answers_that_need_it() {
+    let mut members = view(2, ipv4).members;
+    members[0].has_lost_agent = true;
+    let tags = [("env", "Prod"), ("rack", "a")];
+    let tags = Tags::from(tags.map(|(key, value)| (key.parse().unwrap(), value.to_owned())));
+    Arc::make_mut(&mut members[0].server).tags = tags.into();
+    let zone = zone_of(View::new(Completeness::Complete, members));
+
+    for (name, expected) in [
+        ("members.", "10.0.0.2"),
+        ("prod.env.tag.", "10.0.0.2"),
+        ("a.rack.tag.", "10.0.0.1"),
+        ("web-1.node.", "10.0.0.1"),
+    ] {
+        assert_eq!(look_up(&zone, name, A), [expected], "{name}");
+    }
+}
+
 fn view(count: u16, ip: fn(u16) -> IpAddr) -> View {
     let member = |number| UsableMember {
         role: Role::Server,
         is_draining: false,
+        has_lost_agent: false,
         server: host(number, ip(number)).into(),
     };
-    let mut view = View::new(Completeness::Complete, Vec::new());
-    view.members.extend((1..=count).map(member));
-    view
+    View::new(Completeness::Complete, (1..=count).map(member).collect())
 }
 
 /// Returns a view with a member for each list of `NAME=HOST:PORT`.

@@ -142,8 +142,8 @@ impl Zone {
     fn records<'a>(&'a self, name: &str) -> Option<&'a [Record]> {
         let origin = &self.origin;
         let in_branches = |branches: &'a OnceLock<Branches>, parent| {
-            let branches = branches.get_or_init(|| Branches::new(parent, self.members()));
-            branches.records(name, self.members(), origin)
+            let branches = branches.get_or_init(|| Branches::new(parent, self.view.working()));
+            branches.records(name, self.view.working(), origin)
         };
 
         match top_label(name) {

@@ -24,6 +24,10 @@ pub(crate) enum UserEventRequest {
         payload: String,
         reply: oneshot::Sender<Result<UserEvent, SendRefused>>,
     },
+    Withdraw {
+        ltime: u64,
+        reply: oneshot::Sender<()>,
+    },
     /// Record that a handler starts, so that a restart of the agent does not repeat the run.
     BeginRun {
         handler: String,
@@ -65,6 +69,12 @@ impl UserEventLink {
             reply,
         };
         self.ask(request).await?
+    }
+
+    /// Keeps an event that this agent has sent from the members that have not accepted it yet.
+    pub(crate) async fn withdraw(&self, ltime: u64) -> Result<(), Stopped> {
+        self.ask(|reply| UserEventRequest::Withdraw { ltime, reply })
+            .await
     }
 
     /// Fails if the agent is stopping. The run then stays pending for its next start.

@@ -99,7 +99,7 @@ impl ApiMiddleware {
         change: Change,
     ) -> Response {
         let caller = self.users.identify(peer).await;
-        if let Err(refusal) = self.users.check(caller, change) {
+        if let Err(refusal) = self.users.check(caller, change).await {
             let problem = self.users.explain(refusal, request.uri().path());
             let repeated = local_server::answer_if_repeated(&self.api, request).await;
             return repeated.unwrap_or_else(|| problem.into_response());
@@ -107,8 +107,9 @@ impl ApiMiddleware {
 
         // A report that must wait gets status 503, but is recorded.
         let response = self.route_unless_copied(request).await;
+        let has_data = self.api.handle.snapshot().founding.own_data.is_some();
         if !response.status().is_client_error()
-            && let Some(uid) = caller.as_server_user(change)
+            && let Some(uid) = caller.as_server_user(change, has_data)
         {
             self.users.remember(uid).await;
         }

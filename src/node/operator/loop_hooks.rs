@@ -230,6 +230,7 @@ impl LoopHooks {
         state
             .status
             .set_unreachable(machine.gossip().unreachable_members());
+        state.status.set_trust(machine.trust_findings());
         state.status.set_roster(machine.roster());
         state
             .status

@@ -1,11 +1,11 @@
 //! Defines the list of servers that clients should use, and the gossip tag in which an agent describes its own server.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use chronik_core::{
     membership::{Member, Membership, ReservedTag},
-    node::{NodeId, NodeName},
-    view::{Completeness, UsableServer, View},
+    node::{EndpointName, NodeId, NodeName},
+    view::{self, Completeness, UsableMember, UsableServer, View},
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -81,29 +81,117 @@ pub(crate) enum ServersUnknown {
     Conflict,
 }
 
+/// The working hosts that are offered because of their own checks, and not as a cluster's servers.
+#[derive(Debug, Default, PartialEq)]
+pub(crate) struct PlainHosts {
+    /// Sorted by name.
+    working: Vec<UsableMember>,
+    /// The endpoints of the cluster's servers; `None` if there is no such cluster, so that these hosts are the list.
+    seat_endpoints: Option<BTreeSet<EndpointName>>,
+}
+
+impl PlainHosts {
+    pub(crate) fn new(
+        mut working: Vec<UsableMember>,
+        seat_endpoints: Option<BTreeSet<EndpointName>>,
+    ) -> Self {
+        working.sort_by(|one, other| one.name.cmp(&other.name));
+        Self {
+            working,
+            seat_endpoints,
+        }
+    }
+
+    /// Returns the hosts as the whole list.
+    pub(crate) fn list(&self) -> ServerList {
+        ServerList {
+            servers: self.offered(|_| true),
+            leader: None,
+            stale: false,
+        }
+    }
+
+    fn offered(&self, matches: impl Fn(&UsableServer) -> bool) -> Vec<Arc<UsableServer>> {
+        let hosts = view::offered(self.working.iter().filter(|host| matches(host)));
+        hosts.into_iter().map(|host| host.server).collect()
+    }
+}
+
 /// The list as this agent shows it.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ShownServers {
     /// The change index for long polling.
     pub(crate) index: u64,
     pub(crate) list: Result<Arc<ServerList>, ServersUnknown>,
+    pub(crate) hosts: Arc<PlainHosts>,
 }
 
 impl ShownServers {
-    /// Returns the successor of this value, whose index has risen if the list has changed.
-    pub(crate) fn next(&self, mut list: Result<ServerList, ServersUnknown>, view: &View) -> Self {
+    /// Returns the successor of this value, whose index has risen if any answer has changed.
+    pub(crate) fn next(
+        &self,
+        mut list: Result<ServerList, ServersUnknown>,
+        hosts: PlainHosts,
+        view: &View,
+    ) -> Self {
         if view.completeness == Completeness::CutOff {
             list = list.and_then(last_known);
         }
 
         let list = list.map(Arc::new);
-        if list == self.list {
+        if list == self.list && hosts == *self.hosts {
             return self.clone();
         }
         Self {
             index: self.index.wrapping_add(1),
             list,
+            hosts: Arc::new(hosts),
         }
+    }
+
+    /// Returns the answer to a client that wants the hosts that `match`, and perhaps only those with an `endpoint`.
+    pub(crate) fn select(
+        &self,
+        matches: impl Fn(&UsableServer) -> bool,
+        endpoint: Option<&EndpointName>,
+    ) -> Result<ServerList, ServersUnknown> {
+        let has_endpoint =
+            |host: &UsableServer| endpoint.is_none_or(|name| host.endpoints.contains_key(name));
+        let mut hosts = self.hosts.offered(&matches);
+        hosts.retain(|host| has_endpoint(host));
+
+        let Some(seat_endpoints) = &self.hosts.seat_endpoints else {
+            let list = self.list.as_ref().map_err(|why| *why)?;
+            return Ok(ServerList {
+                servers: hosts,
+                leader: None,
+                stale: list.stale,
+            });
+        };
+
+        // A client that names no endpoint asks for the cluster's servers.
+        if endpoint.is_none() {
+            hosts.clear();
+        }
+        let needs_seats = endpoint.is_none_or(|name| seat_endpoints.contains(name));
+        let mut list = match &self.list {
+            Ok(list) => ServerList::clone(list),
+            Err(why) if needs_seats || hosts.is_empty() => return Err(*why),
+            Err(_) => PlainHosts::default().list(),
+        };
+        list.servers
+            .retain(|server| matches(server) && has_endpoint(server));
+        Ok(list.with(hosts))
+    }
+
+    /// Returns the list for handlers, which select an endpoint themselves.
+    pub(crate) fn with_all_endpoints(&self) -> Option<Arc<ServerList>> {
+        let list = self.list.as_ref().ok()?;
+        if self.hosts.seat_endpoints.is_none() || self.hosts.working.is_empty() {
+            return Some(list.clone());
+        }
+        let hosts = self.hosts.offered(|_| true);
+        Some(Arc::new(ServerList::clone(list).with(hosts)))
     }
 }
 
@@ -112,7 +200,16 @@ impl Default for ShownServers {
         Self {
             index: 0,
             list: Err(ServersUnknown::NoCluster),
+            hosts: Arc::default(),
         }
+    }
+}
+
+impl ServerList {
+    fn with(mut self, hosts: Vec<Arc<UsableServer>>) -> Self {
+        self.servers.extend(hosts);
+        self.servers.sort_by(|one, other| one.name.cmp(&other.name));
+        self
     }
 }
 
@@ -125,4 +222,69 @@ fn last_known(list: ServerList) -> Result<ServerList, ServersUnknown> {
         stale: true,
         ..list
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use chronik_core::node::Role;
+
+    use super::*;
+    use crate::http::fixture;
+
+    #[test]
+    fn seats_narrow_only_their_own_endpoints() {
+        let seats = ServerList {
+            servers: vec![host("seat", "db").server],
+            leader: None,
+            stale: false,
+        };
+        let unknown = Err(ServersUnknown::NoCluster);
+
+        for (list, endpoint, expected) in [
+            (Ok(seats.clone()), None, Ok("seat")),
+            (Ok(seats.clone()), Some("db"), Ok("seat")),
+            (Ok(seats.clone()), Some("web"), Ok("plain")),
+            (unknown.clone(), None, Err(ServersUnknown::NoCluster)),
+            (unknown.clone(), Some("db"), Err(ServersUnknown::NoCluster)),
+            (
+                unknown.clone(),
+                Some("mail"),
+                Err(ServersUnknown::NoCluster),
+            ),
+            (unknown.clone(), Some("web"), Ok("plain")),
+        ] {
+            let endpoint = endpoint.map(|name| name.parse().unwrap());
+
+            let answer = beside_seats(list).select(|_| true, endpoint.as_ref());
+
+            let answer = answer.map(|list| names(&list));
+            assert_eq!(answer, expected.map(str::to_owned), "{endpoint:?}");
+        }
+
+        let for_handlers = beside_seats(Ok(seats)).with_all_endpoints().unwrap();
+        assert_eq!(names(&for_handlers), "plain seat");
+    }
+
+    fn beside_seats(list: Result<ServerList, ServersUnknown>) -> ShownServers {
+        let seat_endpoints = ["db".parse().unwrap()].into();
+        let hosts = PlainHosts::new(vec![host("plain", "web")], Some(seat_endpoints));
+        ShownServers::default().next(list, hosts, &View::default())
+    }
+
+    fn host(name: &str, endpoint: &str) -> UsableMember {
+        let fields = serde_json::json!({
+            "name": name, "id": fixture::id(1), "ip": "10.0.0.1", "leader": false,
+            "endpoints": {endpoint: "10.0.0.1:80"}, "tags": {},
+        });
+        UsableMember {
+            role: Role::Server,
+            is_draining: false,
+            has_lost_agent: false,
+            server: Arc::new(serde_json::from_value(fields).unwrap()),
+        }
+    }
+
+    fn names(list: &ServerList) -> String {
+        Vec::from_iter(list.servers.iter().map(|server| server.name.as_str())).join(" ")
+    }
 }

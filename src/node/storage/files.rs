@@ -60,7 +60,8 @@ pub(super) const SERVER_USER: StateFile = file("server-user.json", Compact(1), I
 pub(super) const DATA_DIR: StateFile = file("data-dir.json", Compact(1), Ignore, MoveAside, Fail);
 pub(super) const PLAIN_GOSSIP: StateFile =
     file("plain-gossip.json", Compact(1), Ignore, MoveAside, Fail);
-const ALL: [StateFile; 23] = [
+pub(super) const TRUSTED: StateFile = file("trusted.json", Compact(1), Ignore, MoveAside, Fail);
+const ALL: [StateFile; 24] = [
     NODE,
     PEERS,
     PEER_IDS,
@@ -84,6 +85,7 @@ const ALL: [StateFile; 23] = [
     SERVER_USER,
     DATA_DIR,
     PLAIN_GOSSIP,
+    TRUSTED,
 ];
 
 /// One file of the state directory, with the rules for reading and writing it.

@@ -16,16 +16,16 @@ struct Stored {
 /// Returns the ids of the `cached` addresses. The file has others if the cache was cleared, or an earlier release has
 /// rewritten it.
 pub(crate) fn load(state_dir: &Path, cached: &[SocketAddr]) -> BTreeMap<SocketAddr, NodeId> {
-    let stored = PEER_IDS
-        .read::<Stored>(state_dir)
-        .ok()
-        .flatten()
-        .map(|stored| stored.peers)
-        .unwrap_or_default();
+    let stored = load_all(state_dir);
     cached
         .iter()
         .filter_map(|addr| Some((*addr, *stored.get(addr)?)))
         .collect()
+}
+
+pub(crate) fn load_all(state_dir: &Path) -> BTreeMap<SocketAddr, NodeId> {
+    let stored = PEER_IDS.read::<Stored>(state_dir).ok().flatten();
+    stored.map(|stored| stored.peers).unwrap_or_default()
 }
 
 pub(crate) fn save(state_dir: &Path, peers: BTreeMap<SocketAddr, NodeId>) -> io::Result<()> {

@@ -8,7 +8,7 @@ use std::{
 
 use chronik_node::{
     agent,
-    config::{Config, DEFAULT_GOSSIP_PORT, sources::Sources},
+    config::{Config, sources::Sources},
     config_summary::plan,
     net::advertise::{self, ListenAddrs},
     storage::{api_token::Token, key_file},
@@ -91,7 +91,7 @@ fn check_config(config: &Config) -> ExitCode {
 
     // `connect` only creates the provider, which reads its secrets. It does not ask for seeds.
     for spec in &config.retry_join {
-        if let Err(error) = spec.connect(DEFAULT_GOSSIP_PORT) {
+        if let Err(error) = spec.connect(config.seed_port()) {
             return fail(&format_args!("--retry-join {spec}: {error}"), EXIT_USAGE);
         }
     }

@@ -17,6 +17,7 @@ use chronik_core::{
     roster::Roster,
     shared_state::verdict::Verdict,
     succession::{Departure, RenewalRefused},
+    trust,
     view::View,
     wire::{EncryptionStatus, ForeignSender},
 };
@@ -68,6 +69,7 @@ pub struct Contact<'a> {
     pub is_unreached: bool,
     /// Why `voters renew` would be refused now.
     pub renewal_refusal: Option<RenewalRefused>,
+    pub trust: trust::Findings,
 }
 
 impl<'a> Contact<'a> {
@@ -79,6 +81,7 @@ impl<'a> Contact<'a> {
             unreachable: &[],
             is_unreached: false,
             renewal_refusal: None,
+            trust: trust::Findings::default(),
         }
     }
 

@@ -7,10 +7,7 @@ use std::collections::BTreeSet;
 
 use chronik_core::{
     key_rollout,
-    membership::{
-        MemberStatus, ReservedTag, datacenter,
-        standing::{self, Standing},
-    },
+    membership::{MemberStatus, ReservedTag, datacenter},
     problem_code::Code,
 };
 
@@ -20,11 +17,9 @@ use super::{
     hosts::{HostHealth, HostState, Remark},
     problem::Problem,
     situation::{Phase, Situation},
+    trust_problems,
     voters::ServerSummary,
 };
-
-const UNLISTED_FIX: &str = "if such a host belongs to this deployment, have a provider list it, or start the other agents \
-               with --trust-network CIDR; otherwise stop its agent, and correct its seeds";
 
 /// Returns the problems of this agent's own contact with the others, and of the members that it cannot reach.
 pub(super) fn contact_problems(situation: &Situation<'_>, listed: &[Problem]) -> Vec<Problem> {
@@ -43,6 +38,7 @@ pub(super) fn contact_problems(situation: &Situation<'_>, listed: &[Problem]) ->
             problems.extend(unreachable(situation, host));
         }
     }
+    problems.extend(trust_problems::problems(situation));
     problems
 }
 
@@ -67,9 +63,6 @@ pub(super) fn notes(situation: &Situation<'_>, listed: &[Problem]) -> Vec<Proble
     notes.extend(unresponsive_members(situation, listed));
     notes.extend(closed_ports(situation));
     notes.extend(pending_key(situation));
-    notes.extend(own_refusal(situation));
-    notes.extend(unlisted_members(situation, Standing::Ignored));
-    notes.extend(unlisted_members(situation, Standing::Remembered));
     // During an outage or a recovery, such a server may have to stay stopped.
     if situation.phase == Phase::Quorate {
         notes.extend(stopped_non_voters(situation, listed));
@@ -183,57 +176,30 @@ fn pending_key(situation: &Situation<'_>) -> Option<Problem> {
     let mut members = facts.membership.active();
     let key = members.find_map(|member| ReservedTag::PendingKey.of(&member.tags))?;
 
-    let lacking = key_rollout::members_without(key, facts.membership, facts.now);
-    let names = sorted(lacking.map(|member| member.name.to_string()).collect());
+    let lacking = key_rollout::members_without(key, facts.membership);
+    let lacking = Vec::from_iter(lacking);
+    let names = sorted(lacking.iter().map(|it| it.name.to_string()).collect());
     let problem = if names.is_empty() {
-        let message = format!("gossip is not encrypted yet, but every member has the key {key}");
-        Problem::note(Code::KeyPending, None, message).with_fix("wait a few seconds")
+        let message =
+            format!("gossip is not encrypted yet, but every known member has the key {key}");
+        let fix = "wait a few seconds; if a former member stays out of reach, start it, or restart \
+                   this agent with --require-encryption";
+        Problem::note(Code::KeyPending, None, message).with_fix(fix)
     } else {
         let hosts = list(&names);
         let message =
             format!("gossip is not encrypted yet, because the key {key} is missing on {hosts}");
         let fix = format!("restart the agent on {hosts} with that key in --encrypt-key-file");
-        Problem::note(Code::KeyPending, only_host(&names), message).with_fix(fix)
+        let down = lacking.iter().filter(|member| !member.status.is_active());
+        let forget = down.take(MAX_NAMES).filter_map(|member| {
+            let condition = format!("if {} is permanently gone", member.name);
+            Some(Command::forget(facts, member.id)?.only_if(condition))
+        });
+        Problem::note(Code::KeyPending, only_host(&names), message)
+            .with_fix(fix)
+            .with(forget)
     };
     Some(problem)
-}
-
-/// Tells the operator of an unlisted host that the others ignore it.
-fn own_refusal(situation: &Situation<'_>) -> Option<Problem> {
-    let facts = situation.facts;
-    let mut members = facts.membership.active();
-    let other = &members
-        .find(|member| standing::refuses(member, facts.me))?
-        .name;
-
-    let message = format!(
-        "no provider of {other} lists this host, so it gets no seat, and its services and events are ignored"
-    );
-    Some(
-        Problem::note(Code::MemberUnlisted, Some(&situation.own_name), message)
-            .with_fix(UNLISTED_FIX),
-    )
-}
-
-/// Names the live members of this `standing`, which no provider lists.
-fn unlisted_members(situation: &Situation<'_>, standing: Standing) -> Option<Problem> {
-    let names = names_of(situation, |host| {
-        host.has_agent() && situation.member(host).and_then(Standing::of) == Some(standing)
-    });
-    if names.is_empty() {
-        return None;
-    }
-
-    let hosts = list(&names);
-    let message = match standing {
-        Standing::Remembered => format!(
-            "no provider lists {hosts}, so a replacement would get no seat and offer no service"
-        ),
-        Standing::Ignored | Standing::Reader => format!(
-            "no provider lists {hosts}, so the seats, services and events leave out {hosts}"
-        ),
-    };
-    Some(Problem::note(Code::MemberUnlisted, only_host(&names), message).with_fix(UNLISTED_FIX))
 }
 
 /// Names the agents that are suspected, or that keep being suspected.

@@ -2,7 +2,7 @@
 
 use chronik_core::{
     bootstrap::{Attestation, DisplayList, Reason, Status},
-    membership::{Membership, held_back::HeldBack, standing::Standing},
+    membership::{Membership, held_back::HeldBack, standing},
     node::{NodeId, Role},
     quorum::Quorum,
 };
@@ -249,7 +249,7 @@ impl<'a> ReasonContext<'a> {
         let mut with_data = Vec::new();
         for peer in self.membership.members.values() {
             // An ignored member only looks like an observer, and has a problem of its own.
-            let is_ignored = Standing::of(peer) == Some(Standing::Ignored);
+            let is_ignored = standing::is_ignored(peer);
             if peer.id == self.me || !peer.status.is_active() || is_ignored {
                 continue;
             }

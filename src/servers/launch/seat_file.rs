@@ -10,6 +10,8 @@ use super::{data_dir::SEAT_FILE, error::ExecError};
 use crate::mounts;
 
 const VERSION: u32 = 1;
+/// Separates the path from the mount point in a directory's name, which the agent stores.
+const VOLUME_PREFIX: &str = " (on the volume at ";
 /// World-readable, because the identity is no secret.
 const MODE: u32 = 0o644;
 
@@ -81,13 +83,21 @@ fn parse(bytes: &[u8]) -> io::Result<DataIdentity> {
     Ok(stored.identity)
 }
 
+/// Returns the path in a result of [`name_of_dir`].
+pub fn path_of_name(name: &str) -> &Path {
+    Path::new(
+        name.rsplit_once(VOLUME_PREFIX)
+            .map_or(name, |(path, _)| path),
+    )
+}
+
 /// Returns the name under which the agent knows `dir`, however the user has spelt it. The name includes the mount
 /// point, so that the directory beneath an unmounted volume is not taken for a new disk.
 pub fn name_of_dir(dir: &Path) -> Option<String> {
     let path = dir.canonicalize().ok()?;
     Some(match mounts::locate(dir) {
         Some(location) => format!(
-            "{} (on the volume at {})",
+            "{}{VOLUME_PREFIX}{})",
             path.display(),
             location.mount_point.display()
         ),

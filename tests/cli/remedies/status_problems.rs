@@ -15,15 +15,16 @@ use crate::{
 };
 
 /// The files of the rules that find the problems of agents, services and the agents' own voters.
-const SOURCES: [&str; 4] = [
+const SOURCES: [&str; 5] = [
     "agent_voters.rs",
     "host_problems.rs",
     "seat_data.rs",
     "service_problems.rs",
+    "trust_problems.rs",
 ];
 
 /// The code of each problem in those files, with the test in which its fix ends it.
-const TESTS: [(&str, &str); 21] = [
+const TESTS: [(&str, &str); 22] = [
     (
         "BelowTarget",
         "test_interrupted_replacement_is_finished_by_hand",
@@ -65,11 +66,15 @@ const TESTS: [(&str, &str); 21] = [
     ),
     (
         "MemberUnlisted",
-        "member_unlisted_is_a_note_until_the_member_is_trusted",
+        "member_unlisted_is_shown_until_the_member_is_trusted",
     ),
     (
         "MemberUnreachable",
         "member_unreachable_ends_with_the_right_address",
+    ),
+    (
+        "MemberUnrelated",
+        "member_unrelated_ends_with_a_common_seed",
     ),
     ("MemberUnresponsive", "status_is_true_among_random_faults"),
     ("NoContact", "status_without_servers_reports_failed_members"),
@@ -131,6 +136,34 @@ fn member_failed_ends_with_the_printed_command_despite_a_namesake() {
     run_printed_command(&watcher, "member_failed", "forget");
 
     await_no_problem(&watcher);
+}
+
+#[test]
+fn member_unrelated_ends_with_a_common_seed() {
+    let (addrs, all) = addrs(4);
+    let [ours, theirs] = [&addrs[..2], &addrs[2..]].map(|group| group.join(","));
+    let watcher = start("logs-1", &addrs[0], &["--join", &ours]);
+    let _second = start("logs-2", &addrs[1], &["--join", &ours]);
+    let mut third = start("metrics-1", &addrs[2], &["--join", &theirs]);
+    let _fourth = start("metrics-2", &addrs[3], &["--join", &theirs]);
+
+    assert_eq!(run(["join", &addrs[2], &watcher.http_flag()]).code, 0);
+    await_fix(&watcher, "member_unrelated", "a common seed");
+
+    third.kill();
+    let flags = [
+        "--node-name",
+        "metrics-1",
+        "--bind",
+        &addrs[2],
+        "--join",
+        &all,
+    ];
+    let _third = AgentProcess::launch(third.dir.clone(), &flags);
+
+    wait_until(&watcher, "/v1/status", |status| {
+        status["agents_alive"] == 4 && !status.to_string().contains("member_unrelated")
+    });
 }
 
 #[test]

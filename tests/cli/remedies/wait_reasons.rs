@@ -54,7 +54,10 @@ fn resolution_by_reason_code() -> Vec<(&'static str, ReasonResolution)> {
         ("unheard_seeds", FixTestedHere),
         ("settling", Automatic),
         ("agreeing", Automatic),
-        ("learning", Automatic),
+        (
+            "learning",
+            FixTestedBy("unlisted_voters_hold_a_bootstrap_until_they_are_listed"),
+        ),
         ("alone", Start),
         ("no_seeds", Start),
         ("fault", FixTestedHere),

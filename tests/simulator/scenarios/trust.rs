@@ -3,10 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use chronik_core::{
-    membership::{
-        ReservedTag,
-        standing::{self, Standing},
-    },
+    membership::standing::Standing,
     node::{Endpoints, Role, Tags},
     succession::Participation,
 };
@@ -204,27 +201,109 @@ fn voters_that_list_each_other_report_a_split_brain() {
     assert!(took.is_some(), "{}", world.describe());
 }
 
-/// Any other group would report a split brain.
+/// They have the servers' flags, but no tag.
 #[test]
-fn observer_that_outlives_its_cluster_follows_only_a_group_that_renews_itself() {
-    for scope in [Some("group"), None] {
-        let mut world = listed_cluster(3, None);
-        let observer = start_unlisted(&mut world, Role::Observer);
-        world.drive_machine(0, |machine, now| {
-            machine.set_tag(ReservedTag::Scope, scope, now)
-        });
-        world.run_for(MINUTE);
+fn unlisted_servers_delay_a_bootstrap_only_while_they_may_be_listed_late() {
+    let mut world = Simulation::new(1);
+    let all = world.add_servers(7, 3);
+    list(&mut world, &all, &FOUNDERS);
+    world.start(0);
+    world.start_all(&all[3..]);
+    world.run_for(5 * SECOND);
+    world.start_all(&FOUNDERS[1..]);
+
+    world.run_for(30 * SECOND);
+    assert!(!has_cluster(&world, 0));
+
+    let took = world.run_until(2 * MINUTE, |world| has_cluster(world, 0));
+    assert!(took.is_some(), "{}", world.describe());
+}
+
+/// The old voters have lost their tag, and still look for the hosts that have it.
+#[test]
+fn unlisted_voters_hold_a_bootstrap_until_they_are_listed() {
+    let mut world = listed_cluster(3, None);
+    let new = world.add_servers(3, 3);
+    let all = [&FOUNDERS[..], &new].concat();
+    list(&mut world, &all, &new);
+    world.start(new[0]);
+    world.run_for(MINUTE);
+    world.start_all(&new[1..]);
+    world.run_for(5 * MINUTE);
+    for host in &new {
+        assert!(world.reason_codes(*host).contains(&"learning"));
+    }
+
+    list(&mut world, &all, &all);
+    world.run_for(2 * MINUTE);
+
+    for host in new {
+        assert_eq!(world.decision_name(host), "join");
+    }
+}
+
+/// More hosts are ignored than an announcement names.
+#[test]
+fn every_ignored_host_is_told() {
+    let mut world = listed_cluster(3, None);
+    let unlisted = world.add_servers(12, 3);
+    list(&mut world, &unlisted, &FOUNDERS);
+    world.start_all(&unlisted);
+    world.run_for(2 * MINUTE);
+
+    for host in unlisted {
+        assert!(knows_of_its_refusal(&world, host), "host {host}");
+    }
+    assert!(!knows_of_its_refusal(&world, 0));
+}
+
+#[test]
+fn listed_hosts_without_agents_hold_a_bootstrap_unless_nothing_is_stored() {
+    // The participation, the hosts that refuse connections, those that drop packets, and whether a server has reported.
+    for (case, has_quorum) in [
+        ((Participation::Successor, 4, 0, false), true),
+        ((Participation::Successor, 0, 1, false), true),
+        ((Participation::Successor, 0, 2, false), false),
+        ((Participation::Successor, 1, 0, true), false),
+        ((Participation::Voter, 1, 0, false), false),
+    ] {
+        let (participation, refusing, dropping, has_server) = case;
+        let mut world = Simulation::new(1);
+        let all = world.add_servers(3 + refusing + dropping, 3);
         for host in FOUNDERS {
-            world.crash(host);
+            world.set_participation(host, participation);
         }
-        let new = world.add_servers(3, 3);
-        world.bootstrap(&new, MINUTE);
+        if has_server {
+            world.attach_server(0);
+        }
+        world.cut(&FOUNDERS, &all[3 + refusing..]);
+        list(&mut world, &all, &all);
 
-        let seeds = new.iter().copied().map(Simulation::addr_of);
-        world.set_seeds(observer, seeds.collect());
+        world.start_all(&FOUNDERS);
+        world.run_for(30 * SECOND);
+
+        assert_eq!(world.quorum(0).has_quorum(), has_quorum, "{case:?}");
+    }
+}
+
+/// The second address of each host leads nowhere.
+#[test]
+fn one_answer_from_each_listed_host_is_enough_for_a_bootstrap() {
+    for (listed_hosts, knows_hosts, has_quorum) in
+        [(3, true, true), (3, false, false), (4, true, false)]
+    {
+        let mut world = Simulation::new(1);
+        world.add_servers(3, 3);
+        let hosts = Vec::from_iter((0..listed_hosts).map(|host| [host, 100 + host]));
+        list(&mut world, &FOUNDERS, &hosts.concat());
+        for addrs in hosts.iter().filter(|_addrs| knows_hosts) {
+            world.list_as_one_host(&FOUNDERS, addrs.map(Simulation::addr_of));
+        }
+
+        world.start_all(&FOUNDERS);
         world.run_for(MINUTE);
 
-        assert_eq!(knows(&world, new[0], observer), scope.is_some());
+        assert_eq!(world.quorum(0).has_quorum(), has_quorum, "{hosts:?}");
     }
 }
 
@@ -300,8 +379,7 @@ fn knows(world: &Simulation, reader: HostIndex, host: HostIndex) -> bool {
 }
 
 fn knows_of_its_refusal(world: &Simulation, host: HostIndex) -> bool {
-    let mut members = world.machine(host).membership().active();
-    members.any(|member| standing::refuses(member, world.id(host)))
+    world.machine(host).trust_findings().ignored_by.is_some()
 }
 
 fn has_cluster(world: &Simulation, host: HostIndex) -> bool {

@@ -2,7 +2,7 @@
 //! balancers, and addresses that pass from one host to another.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
     sync::Arc,
     time::{Duration, Instant, SystemTime},
@@ -11,6 +11,7 @@ use std::{
 use chronik_core::{
     discovery::{self, Gap, LaunchedInstance, Listing, PollResult, ProviderSeeds, ProviderTraits},
     gossip::ExchangeId,
+    membership::standing,
     node::NodeId,
     poll_schedule::{Poll, PollIntervals, PollOutcome, PollSchedule, PollView},
     quorum::Quorum,
@@ -49,6 +50,8 @@ pub(crate) enum PollMutant {
     VoterOnStandby,
     /// A member may act although no provider lists it.
     TrustsEveryone,
+    /// A restart ends the trust in the members that are down.
+    StoresOnlyLiveMembers,
 }
 
 /// A host's provider and peer cache. A host without a provider has fixed seeds that never become outdated.
@@ -56,17 +59,22 @@ pub(crate) enum PollMutant {
 pub(super) struct SimDiscovery {
     /// What the provider would return now.
     listed: Option<Vec<SocketAddr>>,
+    /// The provider's spec, if it is not [`SPEC`].
+    spec: Option<&'static str>,
     is_down: bool,
     /// The addresses whose names cannot be looked up.
     unresolved: Vec<SocketAddr>,
+    /// The addresses of each host that the provider lists more than once.
+    same_host: Vec<BTreeSet<SocketAddr>>,
     /// How long before the simulation this host was launched.
     age: Duration,
     /// True if the cloud lists this host as stopped.
     is_stopped: bool,
     /// `None` until the process has polled.
     schedule: Option<PollSchedule>,
-    seeds: Option<ProviderSeeds>,
+    pub(super) seeds: Option<ProviderSeeds>,
     pub(super) cached: BTreeMap<SocketAddr, NodeId>,
+    pub(super) trusted: Vec<NodeId>,
 }
 
 impl SimDiscovery {
@@ -100,6 +108,18 @@ impl Simulation {
         }
     }
 
+    /// Gives a host that has not polled yet another spec than the others have.
+    pub(crate) fn set_provider_spec(&mut self, host: HostIndex, spec: &'static str) {
+        self.hosts[host].discovery.spec = Some(spec);
+    }
+
+    /// Makes the providers of `readers` say that `addrs` are those of one host.
+    pub(crate) fn list_as_one_host(&mut self, readers: &[HostIndex], addrs: [SocketAddr; 2]) {
+        for reader in readers {
+            self.hosts[*reader].discovery.same_host.push(addrs.into());
+        }
+    }
+
     pub(crate) fn set_provider_down(&mut self, host: HostIndex, is_down: bool) {
         self.hosts[host].discovery.is_down = is_down;
     }
@@ -126,9 +146,26 @@ impl Simulation {
 
     /// Writes the peer cache, which the host's next start reads.
     pub(crate) fn save_peers(&mut self, host: HostIndex) {
-        let (membership, me) = (self.gossip(host).membership(), self.id(host));
-        let others = membership.active().filter(|member| member.id != me);
-        self.hosts[host].discovery.cached = others.map(|member| (member.addr, member.id)).collect();
+        let (mut membership, me) = (self.gossip(host).membership(), self.id(host));
+        let mut trusted = Vec::new();
+        if let Some(machine) = self.machine_mut(host) {
+            membership = machine.membership().clone();
+            trusted = machine.trusted_ids();
+        }
+
+        let others = membership
+            .active()
+            .filter(|member| member.id != me && standing::is_trusted(member));
+        let discovery = &mut self.hosts[host].discovery;
+        let peers = BTreeMap::from_iter(others.map(|member| (member.addr, member.id)));
+        // Like the real agent, one that is alone keeps its previous peers.
+        if !peers.is_empty() {
+            discovery.cached = peers;
+        }
+        discovery.trusted = trusted;
+        if self.poll_mutant == Some(PollMutant::StoresOnlyLiveMembers) {
+            discovery.trusted = discovery.cached.values().copied().collect();
+        }
     }
 
     /// Gives a host that does not run an address, which then no longer reaches its previous holder.
@@ -248,9 +285,10 @@ impl Simulation {
         let process = process.as_mut().unwrap();
         self.provider_calls += 1;
 
+        let spec = discovery.spec.unwrap_or(SPEC);
         let seeds = discovery
             .seeds
-            .get_or_insert_with(|| ProviderSeeds::new("aws", SPEC.to_owned(), TRAITS));
+            .get_or_insert_with(|| ProviderSeeds::new("aws", spec.to_owned(), TRAITS));
         let hides_result = discovery.is_down && self.poll_mutant == Some(PollMutant::HidesFailures);
         if !hides_result {
             // The result is later than an answer in the same instant.
@@ -265,7 +303,7 @@ impl Simulation {
         };
         let schedule = discovery
             .schedule
-            .get_or_insert_with(|| PollSchedule::new(SPEC, self.rng.random()));
+            .get_or_insert_with(|| PollSchedule::new(spec, self.rng.random()));
         schedule.handle_poll(Poll {
             intervals: INTERVALS,
             outcome,
@@ -293,6 +331,7 @@ impl Simulation {
         let launched = |host: HostIndex| SystemTime::UNIX_EPOCH - self.hosts[host].discovery.age;
         let mut listing = Listing {
             addrs: discovery.listed.clone().unwrap(),
+            same_host: discovery.same_host.clone(),
             own_launch: Some(launched(host)),
             ..Listing::default()
         };

@@ -164,6 +164,7 @@ impl Simulation {
         assert!(self.hosts[node].process.is_none());
         self.hosts[node].disk = None;
         self.hosts[node].discovery.cached.clear();
+        self.hosts[node].discovery.trusted.clear();
         if let Some((_, record)) = &mut self.hosts[node].succession {
             *record = None;
         }

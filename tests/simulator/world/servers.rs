@@ -355,7 +355,7 @@ impl Simulation {
         let mut machine = Machine::new(gossip, config, record, rng, self.now);
         if self.poll_mutant != Some(PollMutant::TrustsEveryone) {
             machine.limit_trust(TrustSettings {
-                remembered: host.discovery.cached.values().copied().collect(),
+                remembered: host.discovery.trusted.clone(),
                 ..TrustSettings::default()
             });
         }

@@ -4,6 +4,7 @@
 //! services really work for that client, and compares its answers with that.
 
 mod client;
+pub(crate) mod cloud;
 pub(crate) mod host;
 pub(crate) mod oracle;
 pub(crate) mod status;
@@ -57,6 +58,8 @@ pub(crate) struct ServiceFleet {
     hosts: Vec<WebHost>,
     /// The running agents that have clients.
     clients: BTreeMap<HostIndex, Client>,
+    /// The number of hosts, from the first, whose agents have clients.
+    answering_hosts: usize,
     oracle: Oracle,
     mutant: Option<ViewMutant>,
 }
@@ -87,6 +90,7 @@ impl ServiceFleet {
             world,
             hosts,
             clients: BTreeMap::new(),
+            answering_hosts: MAX_CLIENTS,
             oracle: Oracle::default(),
             mutant,
         };
@@ -176,7 +180,7 @@ impl ServiceFleet {
             self.hosts[host].announce_metadata(&mut self.world);
         }
 
-        if host < MAX_CLIENTS {
+        if host < self.answering_hosts {
             let client = Client::new(host, &self.world, self.mutant);
             self.clients.insert(host, client);
         }

@@ -180,7 +180,8 @@ reasons! {
         cluster_id: ClusterId,
     } = "learning",
         "another node knows cluster {cluster_id}",
-        "nothing to do; this agent is fetching the cluster's details";
+        "this agent is fetching the cluster's details; if that lasts, no provider lists that node: \
+         have it listed if it belongs to this deployment, and otherwise stop its agent";
 
     /// No other server is known, though there are seeds.
     Alone = "alone",

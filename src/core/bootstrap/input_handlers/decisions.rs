@@ -128,8 +128,12 @@ impl Bootstrap {
             self.ever_unanswered_seeds.extend(unanswered.keys());
         }
 
-        self.paxos
-            .recheck_server_limit(&self.ever_unanswered_seeds, &self.inputs.participation());
+        let is_member = |id| self.inputs.peer_view().nodes.contains_key(&id);
+        self.paxos.recheck_server_limit(
+            &self.ever_unanswered_seeds,
+            is_member,
+            &self.inputs.participation(),
+        );
     }
 
     /// Recomputes the decision. The rollback guard, a failed write, a held recovery and the backup store's hold can each then

@@ -258,6 +258,7 @@ impl World {
             is_active: &|_| true,
             way: &|_| None,
             may_wish: &|_| true,
+            ignores_sender: false,
         };
         let (_, message) = self.leader_rpc.poll_talk().unwrap();
         self.agent_rpc.handle(id(0), &message, &context, self.now)

@@ -91,11 +91,13 @@ impl PaxosInstance {
     /// Allows a new ballot after one was abandoned because too many servers could vote.
     ///
     /// `seeds` holds every address that this node has ever seen as unanswered. Those that it no longer counts are
-    /// removed from the abandoned ballot's servers, whereas addresses that only other nodes reported stay. The servers
-    /// that this node counts now are added, and the block is lifted if the total is within the limit.
+    /// removed from the abandoned ballot's servers, as are the members that it knows and does not count. What only other
+    /// nodes reported stays. The servers that this node counts now are added, and the block is lifted if the total is within
+    /// the limit.
     pub(crate) fn recheck_server_limit(
         &mut self,
         seeds: &BTreeSet<SocketAddr>,
+        is_member: impl Fn(NodeId) -> bool,
         part: &Participation<'_>,
     ) {
         let Some(oversized) = &mut self.oversized_electorate else {
@@ -105,6 +107,7 @@ impl PaxosInstance {
         oversized
             .silent
             .retain(|addr| !seeds.contains(addr) || part.electorate.silent.contains(addr));
+        oversized.ids.retain(|id, _| !is_member(*id));
         oversized.merge(part.electorate);
 
         if part.server_limit.is_some_and(|max| oversized.len() <= max) {
@@ -322,6 +325,15 @@ impl PaxosInstance {
     /// Removes all stored `forget` orders for the node.
     pub(crate) fn remove_tombstones(&mut self, id: NodeId) {
         self.record.replicated_state.remove_tombstones(id);
+    }
+
+    /// Removes the certificates and the other nodes' reports. An accepted configuration was void only because of them.
+    pub(crate) fn forget_clusters(&mut self) {
+        let me = self.me();
+        let state = &mut self.record.replicated_state;
+        state.initial_configs.clear();
+        state.reports.retain(|reporter, _| *reporter == me);
+        self.record.accepted = None;
     }
 
     pub(crate) fn remove_certificate(&mut self, id: ClusterId) {

@@ -339,7 +339,8 @@ fn check_coverage(inputs: &DecisionInputs, reasons: &mut Vec<Reason>) {
         reasons.push(Reason::UnheardProviders);
     }
     if coverage.is_address_pending {
-        reasons.push(WaitCause::ADDRESS_PENDING.reason("", "wait a few seconds"));
+        let remedy = "if this lasts, bring the network up, or set --advertise";
+        reasons.push(WaitCause::ADDRESS_PENDING.reason("", remedy));
     }
     if coverage.has_failed_lookup {
         let remedy =

@@ -96,6 +96,22 @@ pub enum DirectiveScope {
 }
 
 impl ReplicatedState {
+    /// Returns true if any server has reported that it has data of a cluster, or runs in one.
+    pub(crate) fn has_data(&self) -> bool {
+        self.reported_clusters().next().is_some()
+    }
+
+    /// Returns the clusters that have a certificate or a server's report.
+    pub(crate) fn named_clusters(&self) -> BTreeSet<ClusterId> {
+        let certified = self.initial_configs.keys().copied();
+        certified.chain(self.reported_clusters()).collect()
+    }
+
+    fn reported_clusters(&self) -> impl Iterator<Item = ClusterId> {
+        let reports = self.reports.values();
+        reports.flat_map(|report| report.claimed_clusters())
+    }
+
     /// Merges a peer's replicated state into this one, and returns true if anything changed. This node's (`me`) own server
     /// status, and the record that it gave up its id, are never taken from a peer.
     pub(crate) fn merge(

@@ -303,9 +303,14 @@ mod tests {
         full.tags.extend(
             (0..MAX_TAGS).map(|number| (format!("a{number}").parse().unwrap(), String::new())),
         );
-        let gossiped = ReservedTag::ALL
-            .iter()
-            .filter(|tag| **tag != ReservedTag::Trust);
+        // An agent never has both `Position` and `Adrift`, which a driver rules out, or both `Scope` and `Anchors`, which
+        // an inventory rules out.
+        let absent = [
+            ReservedTag::Trust,
+            ReservedTag::Adrift,
+            ReservedTag::Anchors,
+        ];
+        let gossiped = ReservedTag::ALL.iter().filter(|tag| !absent.contains(tag));
         for tag in gossiped.clone() {
             tag.write(&mut full.tags, Some("v"));
         }

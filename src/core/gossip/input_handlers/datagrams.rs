@@ -177,7 +177,10 @@ impl Gossip {
             self.parts.dispatch(now);
             return;
         }
-        if self.parts.members.is_outdated(&sender, &[]) {
+        let context = gossip_context!(self.parts, now);
+        if self.parts.members.is_outdated(&sender, &[])
+            || self.parts.joining.is_of_other_cluster(sender.id, &context)
+        {
             self.parts.link.count_refused();
             return;
         }

@@ -95,10 +95,6 @@ impl Introductions {
             || self.callers.contains(&peer)
     }
 
-    pub(super) fn remembers(&self, peer: NodeId) -> bool {
-        self.remembered.contains(&peer)
-    }
-
     pub(super) fn listed_at(&self, seed: SocketAddr) -> Option<Instant> {
         self.listings.listed_at.get(&seed).copied()
     }

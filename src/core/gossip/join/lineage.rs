@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::gossip::encoding::tcp_messages::Lineage;
+use crate::{bootstrap::ClusterId, gossip::encoding::tcp_messages::Lineage};
 
 /// Time for which an agent that is still alone stands for the cluster that it has begun to join.
 const JOIN_TIME: Duration = Duration::from_secs(10);
@@ -19,15 +19,15 @@ const POLL_INTERVAL: Duration = Duration::from_secs(60);
 pub(crate) struct Affiliation {
     pub(crate) lineage: Lineage,
     pub(crate) is_voter: bool,
-    /// True if the cluster has no live voter, and a cluster that has replaced it would drop it without a conflict.
-    pub(crate) may_be_abandoned: bool,
+    /// True if this agent and all its live members would leave their cluster for that of its seeds.
+    pub(crate) may_follow: bool,
 }
 
 /// The agent at the other end of an exchange.
 pub(crate) struct Counterpart {
     pub(crate) lineage: Lineage,
-    /// True if it is a member, or was one in this agent's previous run.
-    pub(crate) is_known: bool,
+    /// True if it is a live member. One that is down may belong to a cluster that this agent has left.
+    pub(crate) is_live: bool,
     pub(crate) is_seed: bool,
 }
 
@@ -35,8 +35,6 @@ pub(crate) struct Counterpart {
 #[derive(Clone, Copy)]
 pub(crate) struct Surroundings {
     pub(crate) is_alone: bool,
-    /// True if its cluster may be abandoned, and no seed is left at which a voter might return.
-    pub(crate) has_outlived_cluster: bool,
     pub(crate) now: Instant,
 }
 
@@ -55,7 +53,7 @@ pub(crate) struct LineageCheck {
 impl LineageCheck {
     /// Returns the lineage that this agent presents. It is empty if the agent may join any cluster.
     pub(crate) fn presented(&self, surroundings: Surroundings) -> Lineage {
-        if !self.own.lineage.is_empty() && !surroundings.has_outlived_cluster {
+        if !self.own.lineage.is_empty() {
             return self.own.lineage.clone();
         }
 
@@ -65,6 +63,11 @@ impl LineageCheck {
             }
             Some(_) | None => Lineage::new(),
         }
+    }
+
+    /// Makes this agent stand for `cluster` until it has learned its details.
+    pub(crate) fn adopt(&mut self, cluster: ClusterId, now: Instant) {
+        self.adopted = Some(([cluster].into(), now));
     }
 
     /// Returns true if a refusal should make this agent poll, because a current list may show a split brain.
@@ -87,10 +90,14 @@ impl LineageCheck {
             presented.clone_from(&other.lineage);
         }
         let is_related = other.lineage.is_empty() || !presented.is_disjoint(&other.lineage);
+        if !is_related && self.own.may_follow && other.is_seed {
+            self.last_presented = other.lineage;
+            return true;
+        }
         self.last_presented = presented;
 
         // If voters list each other, one deployment has two clusters. Both sides must learn that, and hold their servers.
         let is_same_deployment = self.own.is_voter && other.is_seed;
-        is_related || other.is_known || is_same_deployment || self.is_disabled
+        is_related || other.is_live || is_same_deployment || self.is_disabled
     }
 }

@@ -83,25 +83,34 @@ impl ProtocolChecks {
         self.rejected.remove(&addr);
     }
 
-    /// Forgets incompatible peers that have since become members, and non-seeds not heard from within `NON_SEED_TTL`.
+    /// Forgets incompatible and foreign peers that have since become members, and non-seeds not heard from within
+    /// `NON_SEED_TTL`.
     pub(super) fn expire(&mut self, seeds: &BTreeSet<SocketAddr>, context: &GossipContext<'_>) {
-        let before = self.incompatible.len();
+        let before = self.incompatible.len() + self.foreign.len();
         if before == 0 {
             return;
         }
 
-        // Being listed is not enough, because the entry may predate the mismatch. A later message shows that the agent
-        // at that address is compatible now.
+        // Being listed is not enough, because the entry may predate the refusal. A later message shows that the agent
+        // at that address is accepted now.
         for peer in context.swim.members() {
-            let found = self.incompatible.get(&peer.addr());
-            if found.is_some_and(|(_, at)| context.members.was_heard_since(&peer.id, *at)) {
-                self.incompatible.remove(&peer.addr());
+            let addr = peer.addr();
+            let is_heard = |at: &Instant| context.members.was_heard_since(&peer.id, *at);
+            if self
+                .incompatible
+                .get(&addr)
+                .is_some_and(|(_, at)| is_heard(at))
+            {
+                self.incompatible.remove(&addr);
+            }
+            if self.dialled.get(&addr).is_some_and(is_heard) {
+                self.foreign.remove(&addr);
             }
         }
 
         self.incompatible
             .retain(|addr, (_, at)| seeds.contains(addr) || context.now < *at + NON_SEED_TTL);
-        self.has_changed |= self.incompatible.len() != before;
+        self.has_changed |= self.incompatible.len() + self.foreign.len() != before;
     }
 
     /// Records that a dial of a seed has ended.

@@ -116,7 +116,7 @@ fn only_a_trusted_member_can_vouch_for_another() {
 #[test]
 fn voter_and_member_from_before_a_restart_need_no_listing() {
     let mut agent = Agent::new(TrustSettings {
-        remembered: [id(1)].into(),
+        remembered: vec![id(1)],
         ..TrustSettings::default()
     });
     agent.machine = machine_with_running_server(agent.now);
@@ -129,12 +129,28 @@ fn voter_and_member_from_before_a_restart_need_no_listing() {
 }
 
 #[test]
+fn members_are_stored_until_they_are_reaped() {
+    let mut agent = Agent::new(TrustSettings {
+        remembered: vec![id(4), id(1), id(3)],
+        ..TrustSettings::default()
+    });
+    agent.list(&[2]);
+    agent.admit(member(1, MemberStatus::Failed, MAY_VOTE, agent.now));
+    agent.admit(agent.peer(5));
+    assert_eq!(agent.trust.to_store(), [id(1), id(4), id(3)]);
+
+    agent.admit(agent.peer(2));
+    agent.trust.remove(id(1));
+    assert_eq!(agent.trust.to_store(), [id(2), id(4), id(3)]);
+}
+
+#[test]
 fn untrusted_member_loses_its_claims_but_still_counts_in_a_ballot() {
     let endpoint = ("web".parse().unwrap(), "10.0.0.2:80".to_owned());
 
     for (role, endpoints, standing, counts) in [
         (Role::Server, vec![], Standing::Ignored, true),
-        (Role::Observer, vec![endpoint], Standing::Ignored, false),
+        (Role::Observer, vec![endpoint], Standing::Silenced, false),
         (Role::Observer, vec![], Standing::Reader, false),
     ] {
         let mut agent = Agent::listing(&[1]);
@@ -149,7 +165,7 @@ fn untrusted_member_loses_its_claims_but_still_counts_in_a_ballot() {
 
         let mut expected = metadata("n2");
         expected.role = Role::Observer;
-        expected.bootstrap.cluster_id = Some([7; 16].into());
+        expected.bootstrap.cluster_id = counts.then_some([7; 16].into());
         expected.bootstrap.replicated_state = Some(5);
         expected.bootstrap.may_vote = counts;
         expected.bootstrap.has_voted = counts;

@@ -5,11 +5,14 @@ use std::{
     io,
     net::{IpAddr, SocketAddr},
     os::fd::OwnedFd,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
-use chronik_core::bootstrap::Attestation;
-use chronik_os::fd_limit;
+use chronik_core::{
+    bootstrap::{Attestation, InitialConfig},
+    machine::Machine,
+};
+use chronik_os::{clock::now, fd_limit};
 use rustix::net::{
     AddressFamily, RecvFlags, SocketFlags, SocketType, bind, netlink::SocketAddrNetlink, recv,
     socket_with,
@@ -23,7 +26,7 @@ use crate::{
     config::Config,
     handle::Handle,
     net::{
-        advertise::{self, Advertised},
+        advertise::{self, Advertised, InterfaceAddr},
         seed_address::{self, Seed},
     },
     snapshot::Snapshot,
@@ -62,6 +65,36 @@ pub(crate) async fn wait_for_address_change(config: &Config, current: SocketAddr
         } else {
             sleep(CONFIRM_INTERVAL).await;
         }
+    }
+}
+
+/// Tells whether an address that the agent has chosen itself only stands in for one on a network that is not up yet.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct StandIn {
+    /// The time until which the agent waits for the address of its previous run.
+    awaits_previous_until: Option<Instant>,
+}
+
+impl StandIn {
+    pub(crate) fn new(current: SocketAddr, previous: Option<IpAddr>) -> Self {
+        let interfaces = advertise::interfaces().unwrap_or_default();
+        let has_network = interfaces.iter().any(InterfaceAddr::is_external);
+        let has_lost_address = previous.is_some_and(|ip| ip != current.ip() && !ip.is_loopback());
+        Self {
+            awaits_previous_until: (has_lost_address && !has_network)
+                .then(|| now() + LATE_ADDRESS_TIMEOUT),
+        }
+    }
+
+    /// A loopback address is given up whenever another appears, so it serves only a cluster that was formed on loopback.
+    pub(crate) fn is_in_use(self, machine: &Machine, now: Instant) -> bool {
+        let cluster = machine.bootstrap_status().cluster.as_ref();
+        let config = cluster.and_then(|cluster| cluster.initial_config.as_ref());
+        let mut founders = config.into_iter().flat_map(InitialConfig::founders);
+        let needs_network = founders.any(|founder| !founder.addr.ip().is_loopback());
+
+        (needs_network && machine.me().addr().ip().is_loopback())
+            || self.awaits_previous_until.is_some_and(|until| now < until)
     }
 }
 

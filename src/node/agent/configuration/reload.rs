@@ -10,7 +10,7 @@ use tokio::sync::{mpsc, watch};
 use super::{core_settings, next_start, persistent_tags};
 use crate::{
     agent::{checks::own_endpoints, error::AgentError},
-    config::{Change, Config, DEFAULT_GOSSIP_PORT, sources::Sources},
+    config::{Change, Config, sources::Sources},
     handle::{
         Handle,
         live_config::{
@@ -203,7 +203,7 @@ fn validate_change(
     // The providers and the keys are only tried here. Their own tasks load them.
     let reach = crate::agent::seeds::seed_polling::reach(&config);
     for spec in &config.retry_join {
-        spec.connect_within(reach, DEFAULT_GOSSIP_PORT)
+        spec.connect_within(reach, config.seed_port())
             .map_err(|error| format!("--retry-join {spec}: {error}"))?;
     }
     if let Some(path) = &config.encrypt_key_file {

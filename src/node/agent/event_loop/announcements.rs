@@ -12,7 +12,10 @@ use chronik_core::{
 
 use crate::{
     agent::{
-        address::bridge_watch::{BridgeVerdict, BridgeWatch},
+        address::{
+            address_watch::StandIn,
+            bridge_watch::{BridgeVerdict, BridgeWatch},
+        },
         publishing::publish_snapshots::SnapshotSources,
     },
     handle::LoopChannels,
@@ -23,6 +26,8 @@ use crate::{
 pub(super) struct Announcer {
     /// `None` unless the agent has chosen one of its own addresses, and can restart itself.
     pub(super) bridge_watch: Option<BridgeWatch>,
+    /// `None` unless the agent has chosen one of its own addresses.
+    pub(super) stand_in: Option<StandIn>,
 }
 
 impl Announcer {
@@ -63,12 +68,14 @@ impl Announcer {
         sources: &mut SnapshotSources,
         now: Instant,
     ) -> bool {
+        let is_provisional = self.stand_in.is_some_and(|it| it.is_in_use(machine, now));
         let Some(watch) = &mut self.bridge_watch else {
+            machine.await_address(is_provisional);
             return false;
         };
         let verdict = watch.update(machine, &sources.providers.current().providers, now);
 
-        machine.await_address(verdict.delays_bootstrap());
+        machine.await_address(is_provisional || verdict.delays_bootstrap());
         sources.set_unreached(verdict == BridgeVerdict::Unreached);
         if let BridgeVerdict::Move(addr) = verdict {
             sources

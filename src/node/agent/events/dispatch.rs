@@ -121,6 +121,7 @@ mod tests {
         let listed = UsableMember {
             role: serving.role,
             is_draining: false,
+            has_lost_agent: false,
             server: UsableServer::of(&serving, None).into(),
         };
         let cut_off = |members| Arc::new(View::new(Completeness::CutOff, members));

@@ -100,7 +100,7 @@ fn describe(list: Arc<ServerList>, before: Option<Arc<ServerList>>, snapshot: &S
     }
 }
 
-/// Returns true if neither list is empty, and every server that is no longer listed is a missing voter.
+/// Returns true if neither list is empty, and every server that is no longer listed is a missing voter, or has no vote.
 fn is_routine_change(before: &ServerList, after: &ServerList, snapshot: &Snapshot) -> bool {
     if before.servers.is_empty() || after.servers.is_empty() {
         return false;
@@ -109,7 +109,11 @@ fn is_routine_change(before: &ServerList, after: &ServerList, snapshot: &Snapsho
     let missing = &snapshot.quorum.missing;
     let still_listed = BTreeSet::from_iter(after.servers.iter().map(|server| server.id));
     let is_explained = |old: &Arc<UsableServer>| {
-        still_listed.contains(&old.id) || missing.iter().any(|voter| voter.id == Some(old.id))
+        let cluster = snapshot.founding.cluster.as_ref();
+        let is_plain_host = cluster.is_some_and(|cluster| !cluster.has_voter(old.id));
+        is_plain_host
+            || still_listed.contains(&old.id)
+            || missing.iter().any(|voter| voter.id == Some(old.id))
     };
     before.servers.iter().all(is_explained)
 }

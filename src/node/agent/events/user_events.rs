@@ -111,6 +111,12 @@ impl UserEventTask {
                 let result = self.send(name, payload).await;
                 reply.send(result).ok();
             }
+            UserEventRequest::Withdraw { ltime, reply } => {
+                self.record.outbox.withdraw(ltime);
+                self.save_or_warn().await;
+                self.announce();
+                reply.send(()).ok();
+            }
             UserEventRequest::BeginRun {
                 handler,
                 received,

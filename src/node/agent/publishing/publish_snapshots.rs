@@ -30,7 +30,7 @@ use crate::{
     notice::{Event, History},
     operator::loop_hooks::{Assessment, LoopHooks},
     retry_join::ProviderPoller,
-    services::server_list::ShownServers,
+    services::server_list::{ServersUnknown, ShownServers},
     snapshot::{AgentStartupInfo, Discovery, MemberVersions, Snapshot, StateWriteStats},
 };
 
@@ -329,11 +329,12 @@ impl Publisher {
         notices.extend(operator_notices);
         notices.extend(self.seat_changes.poll(&next));
         // A list of voters can be known while the agent is still joining, but may yet grow.
-        let list = view.members().and(servers.list.as_ref().ok());
-        notices.extend(
-            self.server_changes
-                .poll(list, sources.view.tracker.activity(), &next),
-        );
+        let list = view.members().and_then(|_| servers.with_all_endpoints());
+        notices.extend(self.server_changes.poll(
+            list.as_ref(),
+            sources.view.tracker.activity(),
+            &next,
+        ));
         for received in sources
             .channels
             .user_events
@@ -379,12 +380,16 @@ impl Publisher {
         let signs = next.server_signs();
         let lists_members =
             signs.lists_members_as_servers(machine.roster().source, view.is_complete());
-        let list = if lists_members && !is_conflict {
-            member_servers::list(next, view)
-        } else {
-            operator.usable_servers(next, view)
-        };
-        self.latest.servers.next(list, view)
+        if lists_members && !is_conflict {
+            let hosts = member_servers::as_servers(next, view);
+            let list = view.members().map(|_members| hosts.list());
+            let list = list.ok_or(ServersUnknown::Joining);
+            return self.latest.servers.next(list, hosts, view);
+        }
+
+        let hosts = member_servers::beside_seats(next, view);
+        let list = operator.usable_servers(next, view);
+        self.latest.servers.next(list, hosts, view)
     }
 
     fn replace_snapshot(&mut self, next: Snapshot, has_new_answers: bool) {

@@ -49,6 +49,7 @@ impl ViewDriver {
         let inputs = ViewInputs {
             me: machine.me(),
             membership: machine.membership(),
+            is_trusted: machine.is_trusted_by_others(),
             has_joined: gossip.joined(),
             is_stale: gossip.is_stale(now),
             last_silence: gossip.last_silence(now),

@@ -8,17 +8,17 @@ use std::{
 
 use chronik_core::{
     bootstrap::{BootstrapRecipient, NodeRecord},
-    gossip::{DialError, MemberQuery, Peer, QueryAnswer, RemoteMembers},
+    gossip::{MemberQuery, Peer, QueryAnswer, RemoteMembers},
     node::NodeId,
     succession::announced_voters,
 };
 use chronik_os::clock::now;
-use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
+use futures_util::future::join_all;
 use tokio::{net::TcpStream, time::timeout};
 
 use crate::{
     config::Config,
-    net::transport::{self, Frame, TransportQuotas},
+    net::member_query,
     storage::location::{
         Location,
         rule::{ClusterSighting, Evidence, Occupant, Renewal},
@@ -29,7 +29,6 @@ use crate::{
 const MAX_ASKED: usize = 8;
 /// It allows for one lost SYN.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The search for the original of one node.
 #[derive(Debug)]
@@ -163,38 +162,7 @@ impl Search {
 
     /// Asks the agents at `addrs` for their members, all at once, and replaces the answers of the last search.
     async fn query_agents(&mut self, addrs: BTreeSet<SocketAddr>) {
-        for addr in addrs {
-            self.query.ask(addr);
-        }
-        self.answers.clear();
-
-        let quotas = TransportQuotas::new(self.query.gate());
-        let mut in_flight = FuturesUnordered::new();
-        loop {
-            // A reply may lead to another request, so look for new ones after each.
-            while let Some(dial) = self.query.poll_dial() {
-                let exchange = dial.exchange;
-                let request = transport::dial(dial, self.bound, quotas.clone());
-                in_flight.push(async move { (exchange, timeout(ANSWER_TIMEOUT, request).await) });
-            }
-
-            let Some((exchange, result)) = in_flight.next().await else {
-                return;
-            };
-            let mut frame = match result {
-                Ok(completed) => completed.answer,
-                Err(_) => Err(DialError::Unreached(ANSWER_TIMEOUT)),
-            };
-            let reply = frame
-                .as_mut()
-                .map(Frame::bytes)
-                .map_err(|error| error.clone());
-
-            // There is no answer yet if the exchange continues with another request.
-            if let Some((addr, answer)) = self.query.handle_reply(exchange, reply, now()) {
-                self.answers.insert(addr, answer);
-            }
-        }
+        self.answers = member_query::ask(&mut self.query, addrs, self.bound).await;
     }
 
     /// Returns the addresses at which the original's server would listen. Names are not resolved, because they may

@@ -1,4 +1,4 @@
-//! Caches the members' addresses and ids in the state directory, so that the agent finds them again after a restart.
+//! Caches the members' addresses and ids in the state directory, so that the agent finds and trusts them again after a restart.
 
 use std::{
     net::SocketAddr,
@@ -9,7 +9,7 @@ use std::{
 use chronik_core::{membership::Member, node::NodeId};
 use tokio::task::JoinSet;
 
-use crate::storage::{peer_ids, state_dir::StateDir};
+use crate::storage::{peer_ids, state_dir::StateDir, trusted_ids};
 
 /// The time between two writes grows by this much with each member, because a large fleet changes all the time.
 const INTERVAL_PER_PEER: Duration = Duration::from_millis(10);
@@ -22,6 +22,7 @@ const MAX_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) struct PeerAddressCache {
     state: Arc<StateDir>,
     peers: Vec<(SocketAddr, NodeId)>,
+    trusted: Vec<NodeId>,
     next_write_at: Instant,
     writes: JoinSet<()>,
 }
@@ -31,18 +32,20 @@ impl PeerAddressCache {
         Self {
             state,
             peers: Vec::new(),
+            trusted: Vec::new(),
             next_write_at: now,
             writes: JoinSet::new(),
         }
     }
 
-    /// Saves the addresses of the other members in the view if they have changed. Writes on a blocking thread,
+    /// Saves the addresses of the other members in the view, and the trusted ids, if they have changed. Writes on a blocking thread,
     /// because the disk may be slow. A node that is alone keeps its previously cached addresses. Nothing is saved
     /// during another write or before `next_write_at`. A failed write is logged, and is not repeated until the members
     /// change again.
     pub(crate) fn save_if_changed<'a>(
         &mut self,
         others: impl Iterator<Item = &'a Member>,
+        trusted: impl FnOnce() -> Vec<NodeId>,
         now: Instant,
     ) {
         self.remove_finished_writes();
@@ -51,17 +54,27 @@ impl PeerAddressCache {
         }
 
         let peers: Vec<_> = others.map(|member| (member.addr, member.id)).collect();
-        if peers.is_empty() || peers == self.peers {
+        let new_peers = (!peers.is_empty() && peers != self.peers).then_some(peers);
+        let new_trusted = Some(trusted()).filter(|ids| *ids != self.trusted);
+        if new_peers.is_none() && new_trusted.is_none() {
             return;
         }
 
-        self.peers.clone_from(&peers);
-        let interval = INTERVAL_PER_PEER * u32::try_from(peers.len()).unwrap_or(u32::MAX);
+        if let Some(peers) = &new_peers {
+            self.peers.clone_from(peers);
+        }
+        if let Some(ids) = &new_trusted {
+            self.trusted.clone_from(ids);
+        }
+        let interval = INTERVAL_PER_PEER * u32::try_from(self.peers.len()).unwrap_or(u32::MAX);
         self.next_write_at = now + interval.clamp(MIN_INTERVAL, MAX_INTERVAL);
 
         let state = self.state.clone();
         self.writes.spawn_blocking(move || {
-            if let Err(error) = write_peers(&state, peers) {
+            let peers = new_peers.map(|peers| write_peers(&state, peers));
+            let trusted = new_trusted.map(|ids| trusted_ids::save(state.path(), ids));
+            let trusted = trusted.map(|result| result.map_err(|error| error.to_string()));
+            if let Some(error) = peers.into_iter().chain(trusted).find_map(Result::err) {
                 tracing::warn!(
                     %error,
                     "cannot save the members' addresses for the next start: \
@@ -105,7 +118,7 @@ mod tests {
             ..sample.clone()
         }));
 
-        cache.save_if_changed(members.iter(), now);
+        cache.save_if_changed(members.iter(), Vec::new, now);
         cache.finish().await;
         cache.state.peers().len()
     }

@@ -8,7 +8,7 @@ use tokio::{sync::mpsc, task::JoinSet};
 
 use super::cloud_tags;
 use crate::{
-    config::{Config, DEFAULT_GOSSIP_PORT},
+    config::Config,
     handle::{Handle, live_config::LiveConfig},
     net::advertise::{self, ListenAddrs},
     retry_join::{ProviderPoller, SeedUpdate},
@@ -22,7 +22,7 @@ pub(crate) fn create_pollers(
 ) -> Result<Vec<ProviderPoller>, SpecError> {
     let mut pollers = Vec::new();
     for (position, spec) in config.retry_join.iter().enumerate() {
-        let provider = spec.connect_within(Reach::of(bound), DEFAULT_GOSSIP_PORT)?;
+        let provider = spec.connect_within(Reach::of(bound), config.seed_port())?;
         pollers.push(ProviderPoller::new(
             position,
             spec.provider(),

@@ -1,7 +1,7 @@
 //! Gives a new state machine what the previous run has left, before its first input.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv6Addr, SocketAddr},
     time::Instant,
 };
@@ -20,7 +20,10 @@ use crate::{
     net::outer_address::OwnNetworks,
     retry_join::ProviderPoller,
     snapshot::{AgentStartupInfo, Clock},
-    storage::state_dir::{StateDir, recovery},
+    storage::{
+        state_dir::{StateDir, recovery},
+        trusted_ids,
+    },
 };
 
 /// Starts gossip with the ids of the cached peers, before any provider has answered.
@@ -42,10 +45,15 @@ pub(crate) fn trust_settings(
     config: &Config,
     remembered: &BTreeMap<SocketAddr, NodeId>,
 ) -> std::io::Result<TrustSettings> {
+    // Only trusted members are cached, and the cache may be older than `trusted.json`.
+    let mut ids = trusted_ids::load(&config.state_dir);
+    let stored = BTreeSet::from_iter(ids.iter().copied());
+    ids.extend(remembered.values().filter(|id| !stored.contains(id)));
+
     Ok(TrustSettings {
         named_networks: config.trusted_networks.clone(),
         own_networks: OwnNetworks::read()?.into_vec(),
-        remembered: remembered.values().copied().collect(),
+        remembered: ids,
     })
 }
 

@@ -132,7 +132,7 @@ pub(crate) async fn vouch(
         .gone
         .parse()
         .ok()
-        .or_else(|| gossip_addr(&request.gone));
+        .or_else(|| gossip_addr(&request.gone, api.handle.snapshot().about.bound.port()));
     let gone = match addr {
         Some(addr) => GoneTarget::Addr(addr),
         None => GoneTarget::Id(request.gone.parse().map_err(|error| {

@@ -44,7 +44,13 @@ pub(crate) async fn join(
     body: Body,
 ) -> Result<Response, Problem> {
     let request: api::JoinRequest = read_json(&headers, body, JOIN_BODY_HINT).await?;
-    let outcomes = api.handle.join(parse_join_addrs(&request)?).await?;
+    let outcomes = api
+        .handle
+        .join(parse_join_addrs(
+            &request,
+            api.handle.snapshot().about.bound.port(),
+        )?)
+        .await?;
 
     let results: Vec<_> = outcomes
         .into_iter()
@@ -170,7 +176,10 @@ pub(crate) async fn forget(
     }
 }
 
-fn parse_join_addrs(request: &api::JoinRequest) -> Result<Vec<SocketAddr>, Problem> {
+fn parse_join_addrs(
+    request: &api::JoinRequest,
+    default_port: u16,
+) -> Result<Vec<SocketAddr>, Problem> {
     if request.addrs.is_empty() {
         return Err(Problem::bad_request(format!(
             "`addrs` is empty: {JOIN_BODY_HINT}"
@@ -184,7 +193,7 @@ fn parse_join_addrs(request: &api::JoinRequest) -> Result<Vec<SocketAddr>, Probl
     }
 
     let parse = |text: &String| {
-        gossip_addr(text).ok_or_else(|| {
+        gossip_addr(text, default_port).ok_or_else(|| {
             Problem::bad_request(format!(
                 "{text:?} is not a valid address: send ADDR or ADDR:PORT; \
                  for a host name, use --retry-join"

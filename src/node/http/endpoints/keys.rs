@@ -125,7 +125,7 @@ async fn query_keyrings(api: &Api, change: Option<KeyChange>) -> Result<Vec<Memb
     members.ok_or_else(|| {
         Problem::new(
             StatusCode::CONFLICT,
-            "gossip is not encrypted: give every agent --encrypt-key-file first",
+            "gossip is not encrypted: give every agent --encrypt-key-file first, even one that is down",
         )
     })
 }

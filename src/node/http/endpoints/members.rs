@@ -9,8 +9,8 @@ use axum::{
 };
 use bytes::Bytes;
 use chronik_core::{
-    membership::{Coordinate, Member, MemberStatus, check_results, datacenter},
-    node::{ClusterName, NodeId, Role, TagKey},
+    membership::{Coordinate, Member, MemberStatus, ReservedTag, check_results, datacenter},
+    node::{ClusterName, NodeId, Role, TagKey, Tags},
     view::check_failures,
 };
 use serde::{Serialize, Serializer};
@@ -200,7 +200,7 @@ fn to_api_member(
         status: member.status,
         role: member.role,
         myself,
-        tags: member.tags.clone(),
+        tags: shown_tags(member),
         endpoints: member.endpoints.clone(),
         epoch: member.epoch,
         server: member.bootstrap.server_up.map(ServerState::of),
@@ -229,6 +229,13 @@ pub(crate) fn coordinate(coordinate: &Coordinate) -> api::Coordinate {
         height_s: coordinate.height(),
         error: api::share(coordinate.error()),
     }
+}
+
+/// A fleet that only lists its seeds has anchors, and its clients should see just their own tags.
+fn shown_tags(member: &Member) -> Tags {
+    let mut tags = member.tags.clone();
+    tags.retain(|key, _| key.as_str() != ReservedTag::Anchors.name());
+    tags
 }
 
 #[cfg(test)]

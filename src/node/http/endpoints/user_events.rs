@@ -1,6 +1,6 @@
 //! Handles `POST /v1/events`, which sends a user event to all members.
 
-use std::time::Duration;
+use std::{cmp::Reverse, collections::BTreeSet, time::Duration};
 
 use axum::{
     body::Body,
@@ -8,10 +8,12 @@ use axum::{
     http::{HeaderMap, StatusCode},
     response::Response,
 };
+use chronik_core::{membership::MemberStatus, node::NodeId};
+use chronik_os::clock::now;
 
 use crate::{
     api::notices::{SendEventRequest, SentEvent},
-    handle::user_event_link::SendRefused,
+    handle::{Handle, user_event_link::SendRefused},
     http::{
         request::body::read_json,
         response::{
@@ -21,11 +23,15 @@ use crate::{
         state::Api,
     },
     notice::user_event,
+    snapshot::Snapshot,
 };
 
 const BODY_HINT: &str = r#"send {"name":"deploy","payload":"v2"}"#;
 /// Time that an agent gets to join, so that a script can start one and send at once.
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Number of members that are asked in turn whether they trust this host, and the pause between two such requests.
+const WITNESSES: usize = 3;
+const ASK_INTERVAL: Duration = Duration::from_millis(200);
 const NOT_SPREAD: &str = "the event is stored, but no other member responds; they get it if contact returns within five \
      minutes, so keep this agent running, and do not send it again";
 
@@ -62,13 +68,67 @@ pub(crate) async fn send(
 
     // Once a member has the event, this agent may stop.
     let handover = tokio::time::timeout(CONTACT_TIMEOUT, api.handle.hand_record_over());
-    if handover.await != Ok(Ok(())) {
+    let (handover, is_ignored) = tokio::join!(handover, is_ignored(&api.handle));
+    if is_ignored {
+        // Otherwise it would run once this host is trusted, possibly after newer events.
+        let withdrawal = api.handle.channels.user_events.withdraw(event.ltime);
+        withdrawal
+            .await
+            .map_err(|stopped| refusal(&stopped.into()))?;
+
+        let network = ipnet::IpNet::from(api.handle.snapshot().about.advertised.ip());
+        let detail = format!(
+            "the other agents ignore the event, because no provider of theirs lists this host: \
+             start them with --trust-network {network}, or have a provider list it, and send the event again"
+        );
+        return Err(Problem::new(StatusCode::FORBIDDEN, detail));
+    }
+    if handover != Ok(Ok(())) {
         return Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, NOT_SPREAD));
     }
     Ok(ok_response(json(&SentEvent {
         event,
         warning: None,
     })))
+}
+
+/// Returns true if the members that answer do not trust this host, even after they have had time to ask their providers.
+async fn is_ignored(handle: &Handle) -> bool {
+    let deadline = now() + CONTACT_TIMEOUT;
+    let mut is_ignored = false;
+    for witness in witnesses(&handle.snapshot()).into_iter().cycle() {
+        let reports = handle.survey_ways([witness].into()).await;
+        if let Some(report) = reports.unwrap_or_default().get(&witness) {
+            is_ignored = report.ignores_requester == Some(true);
+            if !is_ignored {
+                break;
+            }
+        }
+        if now() >= deadline {
+            break;
+        }
+        tokio::time::sleep(ASK_INTERVAL).await;
+    }
+    is_ignored
+}
+
+/// Returns the members to ask whether they trust this host. Other clients may have other settings, so seeds come first.
+fn witnesses(snapshot: &Snapshot) -> Vec<NodeId> {
+    if !snapshot.encryption.keys.is_empty() {
+        return Vec::new();
+    }
+
+    let providers = snapshot.discovery.providers.iter();
+    let seeds = BTreeSet::from_iter(providers.flat_map(|report| &report.addrs));
+    let members = snapshot.membership.members.values();
+    let mut others = Vec::from_iter(
+        members.filter(|it| it.id != snapshot.about.id && it.status == MemberStatus::Alive),
+    );
+    if others.iter().any(|member| seeds.contains(&member.addr)) {
+        others.retain(|member| seeds.contains(&member.addr));
+    }
+    others.sort_unstable_by_key(|member| Reverse(member.last_heard));
+    others.iter().take(WITNESSES).map(|it| it.id).collect()
 }
 
 fn refusal(refused: &SendRefused) -> Problem {

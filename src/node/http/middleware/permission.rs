@@ -1,7 +1,8 @@
 //! Decides which local user may make a change, on an agent without a token.
 //!
 //! Root and the agent's user may make any change. A server usually has a user of its own, which the agent learns from
-//! the first report. Any user can make that report, so it gives no right beyond the server's own routes.
+//! the first report. Any user can make that report, so it gives no right beyond the server's own routes. An operator
+//! may only be trying a command, so the owner of the data directory that it has named may report too.
 
 use std::{fmt, path::Path};
 
@@ -84,11 +85,11 @@ impl Caller {
         }
     }
 
-    /// Returns the server's user, if an accepted change shows it.
-    pub(super) fn as_server_user(self, change: Change) -> Option<u32> {
+    /// Returns the server's user, if an accepted change shows it. `has_data` is true once the server has reported data.
+    pub(super) fn as_server_user(self, change: Change, has_data: bool) -> Option<u32> {
         let is_server = match change {
-            Change::Report => true,
-            // An operator's `bootstrap complete` must not lock out a server that has yet to report.
+            // An operator's trial must not lock out a server that has yet to report, but data needs its protection.
+            Change::Report => !self.is_operator || has_data,
             Change::ReportOrCommand => !self.is_operator,
             Change::Command => false,
         };
@@ -109,6 +110,11 @@ impl Refusal {
             Self::UnknownUser => format!(
                 "the agent cannot tell which user asks for this change, because the connection is \
                  closed or comes from another network namespace: {use_token}"
+            ),
+            Self::NotOperator(User::Hidden) => format!(
+                "{} may not make this change, and not even root can be recognised there: make it \
+                 as the agent's user or in its container, or {use_token}",
+                User::Hidden
             ),
             Self::NotOperator(user) => format!(
                 "{user} may not make this change: make it as root or as the agent's user, \
@@ -214,14 +220,14 @@ mod tests {
     fn only_a_report_by_a_visible_user_names_the_user_of_the_server() {
         let server = caller(User::Id(SERVER));
         for (caller, change, expected) in [
-            (server, Report, Some(SERVER)),
-            (server, ReportOrCommand, Some(SERVER)),
-            (ROOT, Report, Some(0)),
-            (ROOT, ReportOrCommand, None),
-            (ROOT, Command, None),
-            (caller(User::Hidden), Report, None),
+            (server, Report, [Some(SERVER); 2]),
+            (server, ReportOrCommand, [Some(SERVER); 2]),
+            (ROOT, Report, [None, Some(0)]),
+            (ROOT, ReportOrCommand, [None; 2]),
+            (ROOT, Command, [None; 2]),
+            (caller(User::Hidden), Report, [None; 2]),
         ] {
-            let found = caller.as_server_user(change);
+            let found = [false, true].map(|has_data| caller.as_server_user(change, has_data));
             assert_eq!(found, expected, "{caller:?}, {change:?}");
         }
     }

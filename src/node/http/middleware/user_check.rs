@@ -1,16 +1,17 @@
 //! Finds out which user asks for a change, and remembers the server's user. `permission` has the rules.
 
-use std::path::PathBuf;
+use std::{fs, os::unix::fs::MetadataExt as _, path::PathBuf};
 
 use axum::http::StatusCode;
 use chronik_os::socket_owner::{self, OVERFLOW_UID};
+use chronik_servers::launch::seat_file;
 use tokio::{sync::OnceCell, task::spawn_blocking};
 
 use super::permission::{Caller, Change, Refusal, User};
 use crate::{
     api::maintenance::FLEET_LOCK_PATHS,
     http::{listener::ApiPeer, response::problem::Problem},
-    storage::server_user,
+    storage::{data_dir_record, server_user},
 };
 
 pub(super) struct UserCheck {
@@ -51,8 +52,24 @@ impl UserCheck {
         Caller { user, is_operator }
     }
 
-    pub(super) fn check(&self, caller: Caller, change: Change) -> Result<(), Refusal> {
-        caller.check(change, self.server_user.get().copied())
+    pub(super) async fn check(&self, caller: Caller, change: Change) -> Result<(), Refusal> {
+        let result = caller.check(change, self.server_user.get().copied());
+        if let Err(Refusal::NotServerUser { user, server_user }) = result
+            && [0, self.agent_user].contains(&server_user)
+            && self.data_owner().await.map(User::Id) == Some(user)
+        {
+            return Ok(());
+        }
+        result
+    }
+
+    async fn data_owner(&self) -> Option<u32> {
+        let state_dir = self.state_dir.clone();
+        let owner = move || {
+            let name = data_dir_record::load(&state_dir)?;
+            Some(fs::metadata(seat_file::path_of_name(&name)).ok()?.uid())
+        };
+        spawn_blocking(owner).await.ok()?
     }
 
     /// Makes `uid` the server's user, unless it has one. After a failed write, the next report tries again.
@@ -106,6 +123,26 @@ mod tests {
         fs::create_dir(&dir).unwrap();
         users.remember(0).await;
         assert_eq!(UserCheck::load(dir).server_user.get(), Some(&1001));
+    }
+
+    #[tokio::test]
+    async fn owner_of_the_data_may_report_only_after_an_operator() {
+        for (first_user, may_report) in [(0, true), (65_001, false)] {
+            let temp = tempfile::tempdir().unwrap();
+            let name = seat_file::name_of_dir(temp.path()).unwrap();
+            data_dir_record::save(temp.path(), name).unwrap();
+            let users = UserCheck::load(temp.path().to_owned());
+            users.remember(first_user).await;
+
+            for (uid, expected) in [(users.agent_user, may_report), (65_002, false)] {
+                let caller = Caller {
+                    user: User::Id(uid),
+                    is_operator: false,
+                };
+                let result = users.check(caller, Change::Report).await;
+                assert_eq!(result.is_ok(), expected, "{first_user}, {uid}");
+            }
+        }
     }
 
     #[tokio::test]

@@ -77,6 +77,14 @@ impl Outbox {
         Ok(event)
     }
 
+    /// Blanks an event, so that no member runs it any more. The tag still shows that this host has tried to send one.
+    pub(crate) fn withdraw(&mut self, ltime: u64) {
+        if let Some(sent) = self.events.iter_mut().find(|it| it.event.ltime == ltime) {
+            sent.event.name.clear();
+            sent.event.payload.clear();
+        }
+    }
+
     /// Drops the expired events, and returns the tag for the others.
     pub(crate) fn announce(&mut self, now_ms: u64) -> Option<Announcement> {
         self.expire(now_ms);

@@ -48,6 +48,19 @@ fn event_arrives_once_whatever_the_senders_clock_shows() {
 }
 
 #[test]
+fn withdrawn_event_does_not_arrive() {
+    let mut sender = Sender::new(SENDER, DAY_MS);
+    let mut receiver = Receiver::knowing(&mut sender);
+    let refused = sender.send_at_second("v1", 1);
+    sender.outbox.withdraw(refused.ltime);
+    sender.send_at_second("v2", 2);
+
+    let payloads = receiver.read_new_events_at_second([sender.record_at_second(3)], 3);
+
+    assert_eq!(payloads, ["v2"]);
+}
+
+#[test]
 fn restarted_member_gets_only_what_it_has_missed() {
     let mut sender = Sender::new(SENDER, CLOCK_BEHIND);
     let mut receiver = Receiver::knowing(&mut sender);

@@ -166,14 +166,10 @@ impl Filter {
 
     /// Returns the matching servers of `snapshot`.
     fn apply(&self, snapshot: &Snapshot) -> Result<ServerList, Problem> {
-        let mut list = Arc::unwrap_or_clone(snapshot.servers.list.clone().map_err(unavailable)?);
-
-        list.servers
-            .retain(|server| self.tags.iter().all(|tag| tag.is_in(server.tags.iter())));
-        if let Some(endpoint) = &self.endpoint {
-            list.servers
-                .retain(|server| server.endpoints.contains_key(endpoint));
-        }
+        let has_tags =
+            |server: &UsableServer| self.tags.iter().all(|tag| tag.is_in(server.tags.iter()));
+        let list = snapshot.servers.select(has_tags, self.endpoint.as_ref());
+        let list = list.map_err(unavailable)?;
 
         if list.servers.is_empty() && is_cut_off(snapshot) {
             return Err(unavailable(ServersUnknown::CutOff));

@@ -8,7 +8,7 @@ use std::{
 
 use chronik_providers::{Discover, InstanceState};
 
-use crate::config::{Config, DEFAULT_GOSSIP_PORT};
+use crate::config::Config;
 
 /// The providers of one configuration. They are set up at the first request, because most agents never make one.
 pub(crate) struct CloudClient {
@@ -132,7 +132,7 @@ impl CloudClient {
 
         let mut providers = Vec::new();
         for spec in &self.config.retry_join {
-            let source = spec.connect(DEFAULT_GOSSIP_PORT);
+            let source = spec.connect(self.config.seed_port());
             providers.push(Provider {
                 name: spec.provider(),
                 source: source.map_err(|error| error.to_string())?,

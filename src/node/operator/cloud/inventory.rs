@@ -10,7 +10,7 @@ use chronik_providers::{InstanceState, Spec};
 
 use super::client::CloudClient;
 use crate::{
-    config::{Config, DEFAULT_GOSSIP_PORT},
+    config::Config,
     handle::{Handle, live_config::LiveConfig},
     snapshot::Snapshot,
 };
@@ -56,11 +56,7 @@ pub(super) async fn scope(config: &Config, snapshot: &Snapshot) -> Option<String
     let mut places = Vec::new();
     for spec in &config.retry_join {
         require_tracking(config, spec).ok()?;
-        let implied = spec
-            .connect(DEFAULT_GOSSIP_PORT)
-            .ok()?
-            .implied_place()
-            .await;
+        let implied = spec.connect(config.seed_port()).ok()?.implied_place().await;
         places.push(match implied {
             Some(place) => format!("{spec} in {place}"),
             None => spec.to_string(),
@@ -78,7 +74,7 @@ pub(super) async fn scope(config: &Config, snapshot: &Snapshot) -> Option<String
 /// without a server, because its volume may hold a server's data.
 pub(super) fn require_tracking(config: &Config, spec: &Spec) -> Result<(), String> {
     let provider = spec
-        .connect(DEFAULT_GOSSIP_PORT)
+        .connect(config.seed_port())
         .map_err(|error| error.to_string())?;
 
     let tracks_pods = spec.provider() == "k8s" && config.replace_voters;

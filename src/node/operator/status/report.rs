@@ -146,6 +146,7 @@ impl Sources<'_> {
                 silent_seeds: snapshot.silent_seeds(),
                 unreachable: &inputs.unreachable,
                 is_unreached: inputs.is_unreached,
+                trust: inputs.trust.clone(),
                 renewal_refusal: inputs.renewal_refusal.clone(),
             },
             settings: Settings {

@@ -8,7 +8,7 @@ use std::{
     },
 };
 
-use chronik_core::{node::NodeId, roster::Roster, succession::RenewalRefused};
+use chronik_core::{node::NodeId, roster::Roster, succession::RenewalRefused, trust};
 use chronik_rules::status::Problem;
 use tokio::sync::watch;
 
@@ -145,6 +145,12 @@ impl StatusInputs {
         }
     }
 
+    pub(crate) fn set_trust(&self, findings: trust::Findings) {
+        if self.get().trust != findings {
+            self.state.update(|state| state.trust = findings);
+        }
+    }
+
     pub(crate) fn set_unreachable(&self, mut members: Vec<NodeId>) {
         members.sort_unstable();
         if self.get().unreachable != members {
@@ -172,6 +178,7 @@ pub(crate) struct StatusState {
     pub(crate) failing_handlers: BTreeMap<String, String>,
     /// The members whose messages arrive, but that nothing reaches at their advertised address.
     pub(crate) unreachable: Vec<NodeId>,
+    pub(crate) trust: trust::Findings,
     /// The volumes of the data and the state, as of the last check.
     pub(crate) volumes: Vec<VolumeSpace>,
 }

@@ -68,12 +68,13 @@ pub(crate) async fn join(args: JoinArgs, output: &mut Output<'_>) -> Result<Outc
 
 /// Returns the addresses of a host name. Any other text is left to the agent, which explains a mistake.
 async fn resolve(text: &str) -> io::Result<Vec<String>> {
-    let Ok(SeedAddr::Name(name)) = seed_addr(text) else {
+    let Ok(SeedAddr::Name(name, port)) = seed_addr(text) else {
         return Ok(vec![text.to_owned()]);
     };
 
-    let addrs = tokio::net::lookup_host(name).await?;
-    Ok(addrs.map(|addr| addr.to_string()).collect())
+    let addrs = tokio::net::lookup_host((name, 0)).await?;
+    let seeds = addrs.map(|addr| SeedAddr::Ip(addr.ip(), port));
+    Ok(seeds.map(|seed| seed.to_string()).collect())
 }
 
 /// The flags of `leave`.

@@ -108,20 +108,30 @@ fn followers_learn_a_report_without_changing_their_records() {
 }
 
 #[test]
-fn followers_stop_a_second_bootstrap_after_all_others_are_wiped() {
-    let mut world = fleet(0);
-    let cluster_id = announced(&world, VOTERS[0]).cluster_id;
-    for host in 0..FIRST_FOLLOWER {
-        world.crash(host);
-        world.wipe(host);
-        world.set_seeds(host, vec![Simulation::addr_of(FIRST_FOLLOWER)]);
-    }
+fn followers_stop_a_second_bootstrap_after_all_others_are_wiped_only_if_there_was_data() {
+    for had_data in [true, false] {
+        let mut world = fleet(0);
+        let old_cluster = announced(&world, VOTERS[0]).cluster_id;
+        if had_data {
+            report_voters(&mut world);
+            world.run_for(3 * SECOND);
+        }
+        for host in 0..FIRST_FOLLOWER {
+            world.crash(host);
+            world.wipe(host);
+            world.set_seeds(host, vec![Simulation::addr_of(FIRST_FOLLOWER)]);
+        }
 
-    world.start_all(&VOTERS);
-    world.run_for(20 * SECOND);
+        world.start_all(&VOTERS);
+        world.run_for(90 * SECOND);
 
-    for host in VOTERS {
-        assert_eq!(announced(&world, host).cluster_id, cluster_id, "n{host}");
+        let cluster = announced(&world, VOTERS[0]).cluster_id;
+        assert!(cluster.is_some(), "had_data: {had_data}");
+        assert_eq!(cluster == old_cluster, had_data);
+        for host in VOTERS.into_iter().chain(FIRST_FOLLOWER..MEMBERS) {
+            let announced = announced(&world, host).cluster_id;
+            assert_eq!(announced, cluster, "n{host}, had_data: {had_data}");
+        }
     }
 }
 

@@ -250,7 +250,7 @@ fn host_that_the_platform_does_not_list_is_pointed_out() {
 
 /// The group is scaled to zero each night. The observer outlives it, and meets a new host before three can bootstrap.
 #[test]
-fn observer_passes_the_cluster_on_to_the_first_host_of_the_morning() {
+fn observer_that_meets_the_first_host_of_the_morning_holds_no_bootstrap() {
     for (seed, encryption) in cases() {
         let mut group = Group::with_three_voters(seed, encryption);
         let observer = group.add_observer();
@@ -258,17 +258,12 @@ fn observer_passes_the_cluster_on_to_the_first_host_of_the_morning() {
         for _ in 0..2 {
             group.terminate(&group.cluster.hosts.clone());
             group.run_for(60 * SECOND);
-            let existing_cluster = group.cluster_id_on(observer).unwrap();
             let first_host = group.launch(1)[0];
             assert_eq!(group.cluster_id_on(first_host), None, "seed {seed}");
 
             // The poll gives the observer the new host's address.
             group.poll_provider(observer);
-            assert_eq!(
-                group.cluster_id_on(first_host),
-                Some(existing_cluster),
-                "seed {seed}"
-            );
+            assert_eq!(group.cluster_id_on(first_host), None, "seed {seed}");
 
             // The three new hosts become the voters, and the observer has a quorum only if it counts them as such.
             group.launch(2);
@@ -370,6 +365,27 @@ fn all_voters_hand_over_on_slow_disks() {
         for host in &group.cluster.hosts {
             let quorum = group.cluster.world.quorum(*host);
             assert_eq!((quorum.voters_alive, quorum.voters), (3, 3), "seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn listed_hosts_without_agents_block_a_new_list_only_if_they_are_half_of_all() {
+    for (idle, has_quorum) in [(2, true), (3, false)] {
+        let mut group = Group::with_three_voters(0, Encryption::Off);
+        group.launch(2);
+        let idle = group.cluster.world.add_servers(idle, 3);
+        group.existing.extend(idle);
+
+        group.terminate(&FOUNDERS[..2]);
+        for host in group.cluster.hosts.clone() {
+            group.poll_provider(host);
+        }
+
+        if has_quorum {
+            group.assert_reaches_full_quorum();
+        } else {
+            group.assert_stays_without_quorum();
         }
     }
 }

@@ -9,6 +9,7 @@ use std::{
 
 use chronik_core::{
     discovery::{Listing, PollResult, ProviderSeeds, ProviderTraits},
+    machine::Machine,
     membership::{Member, Membership},
     node::NodeId,
     view::{
@@ -24,7 +25,7 @@ use super::{
     ViewMutant,
     host::{Check, WebHost, is_for_closed_port},
 };
-use crate::world::{HostIndex, Simulation};
+use crate::world::{HostIndex, Simulation, process::SimProcess};
 
 /// The longest time between two snapshots of an agent.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(1_400);
@@ -133,7 +134,12 @@ impl Client {
     fn refresh(&mut self, world: &mut Simulation, hosts: &[WebHost]) {
         let now = world.now;
         let gossip = world.gossip(self.host);
-        let membership = gossip.membership();
+        let process = world.hosts[self.host].process.as_ref();
+        let machine = process.and_then(SimProcess::machine);
+        let membership = machine.map_or_else(|| gossip.membership(), |it| it.membership().clone());
+        if let Some(seeds) = &world.hosts[self.host].discovery.seeds {
+            self.providers = vec![seeds.clone().into()];
+        }
         // The agent gathers changes for a varying time, so any grouping must lead to the same result.
         let is_quiet = self.seen_index == gossip.index();
         self.seen_index = gossip.index();
@@ -142,6 +148,7 @@ impl Client {
         let inputs = ViewInputs {
             me: gossip.me(),
             membership: &membership,
+            is_trusted: machine.is_none_or(Machine::is_trusted_by_others),
             has_joined: gossip.joined(),
             is_stale: gossip.is_stale(now),
             last_silence: gossip.last_silence(now),
@@ -294,7 +301,7 @@ fn offered_hosts(view: &View, world: &Simulation, hosts: &[WebHost]) -> BTreeSet
     offered
 }
 
-fn host_at(ip: IpAddr, world: &Simulation) -> HostIndex {
+pub(super) fn host_at(ip: IpAddr, world: &Simulation) -> HostIndex {
     let gossip_port = Simulation::addr_of(0).port();
     world.by_addr[&SocketAddr::new(ip, gossip_port)]
 }

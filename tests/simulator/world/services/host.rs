@@ -56,6 +56,7 @@ pub(crate) enum Service {
 pub(super) struct WebHost {
     pub(super) index: HostIndex,
     pub(super) name: String,
+    pub(super) role: Role,
     pub(super) check: Check,
     pub(super) service: Service,
     pub(super) is_isolated: bool,
@@ -81,6 +82,7 @@ impl WebHost {
         Self {
             index,
             name: format!("web-{index}"),
+            role: Role::Server,
             check,
             service: Service::Working,
             is_isolated: false,
@@ -228,7 +230,7 @@ impl WebHost {
 
         Metadata {
             name: self.name.parse().unwrap(),
-            role: Role::Server,
+            role: self.role,
             expect: self.expect,
             endpoints,
             tags,

@@ -88,7 +88,7 @@ impl WaitCause {
     pub(crate) const ADDRESS_PENDING: Self = Self {
         code: "address_pending",
         degrades: false,
-        sentence: "a listed instance leads back to this agent, which may have to advertise that address",
+        sentence: "this agent may be about to advertise another address",
     };
     pub(crate) const INSTANCE_UNREACHABLE: Self = Self {
         code: "instance_unreachable",

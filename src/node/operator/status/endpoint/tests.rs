@@ -200,20 +200,21 @@ fn host_unlisted_ends_once_the_platform_lists_the_host() {
 }
 
 #[test]
-fn member_unlisted_is_a_note_until_the_member_is_trusted() {
+fn member_unlisted_is_shown_until_the_member_is_trusted() {
     let (api, ..) = fixture::api();
     let mut snapshot = cluster();
 
-    for (standing, expected) in [
-        (Some("ignored"), vec!["member_unlisted"]),
-        (Some("remembered"), vec!["member_unlisted"]),
-        (Some("reader"), vec![]),
-        (None, vec![]),
+    for (standing, health, expected) in [
+        (Some("silenced"), Health::Degraded, vec!["member_unlisted"]),
+        (Some("ignored"), Health::Healthy, vec!["member_unlisted"]),
+        (Some("remembered"), Health::Healthy, vec!["member_unlisted"]),
+        (Some("reader"), Health::Healthy, vec![]),
+        (None, Health::Healthy, vec![]),
     ] {
         ReservedTag::Trust.write(&mut metadata(&mut snapshot, 3).tags, standing);
 
         let status = status(&api, &snapshot);
-        assert_eq!((status.health, codes(&status)), (Health::Healthy, expected));
+        assert_eq!((status.health, codes(&status)), (health, expected));
     }
 }
 

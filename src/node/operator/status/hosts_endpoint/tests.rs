@@ -507,6 +507,7 @@ fn snapshot(members: Vec<Member>, voters: &[u8], offered: &[u8]) -> Snapshot {
         UsableMember {
             role: member.role,
             is_draining: false,
+            has_lost_agent: false,
             server: Arc::new(UsableServer::of(member, None)),
         }
     });
