@@ -1,6 +1,6 @@
 //! Tests the refusal of agents of a release before the last.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::{
     Gossip,
@@ -59,6 +59,24 @@ fn outdated_caller_is_told_to_upgrade_and_learns_no_member() {
     assert_eq!(mismatches(&mut local, now), [Older]);
     assert!(caller.member(local.me().id).is_none());
     assert!(local.member(caller.me().id).is_none());
+}
+
+#[test]
+fn outdated_caller_that_is_no_seed_is_forgotten_after_a_minute() {
+    let now = start();
+    let mut local = machine(1, now);
+    let mut caller = agent_of("0.9.0", now);
+    caller.set_seeds([local.me().addr()], now);
+    exchange_all(&mut caller, &mut local, now);
+
+    for (seconds, expected) in [(55, vec![Older]), (65, vec![])] {
+        let end = now + Duration::from_secs(seconds);
+        while let Some(due) = local.poll_timeout().filter(|due| *due < end) {
+            local.handle_timeout(due);
+        }
+
+        assert_eq!(mismatches(&mut local, end), expected, "after {seconds} s");
+    }
 }
 
 #[test]

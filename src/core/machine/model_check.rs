@@ -21,9 +21,7 @@ use crate::{
         Author, BallotTiming, BootstrapPolicy, BootstrapRecord, Config, DirectiveScope,
         FounderExpectation, GoneTarget, NodeRecord, ServerJoinMethod,
     },
-    gossip::{
-        Dial, DialError, Gossip, Record, Settings, Timing, encoding::protocol_version::PROBE,
-    },
+    gossip::{Dial, DialError, Gossip, Record, Settings, Timing},
     membership::Metadata,
     node::{Epoch, Role},
     signing::fixture::key,
@@ -32,7 +30,6 @@ use crate::{
 
 /// A wait that is longer than the seed timeout and the settle time together.
 const LONG_WAIT: Duration = Duration::from_secs(13);
-const PROBE_ACCEPTED_REPLY: &[u8] = b"\x82\x03\x80";
 /// The reply of an agent that speaks protocols 3 to 4.
 const NEWER_PROTOCOLS_REPLY: &[u8] = b"\x82\x08\x82\x03\x04";
 /// The reply of an agent that speaks protocols 2 to 3.
@@ -41,7 +38,6 @@ const COMPATIBLE_PROTOCOLS_REPLY: &[u8] = b"\x82\x08\x82\x02\x03";
 /// The program at the seed's address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum SeedProgram {
-    Older,
     /// Speaks this protocol, but is of a release before the last.
     Outdated,
     Newer,
@@ -70,8 +66,6 @@ enum Step {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mutant {
-    /// Injected bug: a closed connection is not followed by a protocol version probe.
-    NoProbe,
     /// Injected bug: a peer's incompatibility is forgotten when the peer goes down.
     ForgetsWhenDown,
     /// Injected bug: an unauthenticated response is trusted although a gossip key is configured.
@@ -186,7 +180,7 @@ impl SeedCheckModel {
 
     fn is_incompatible(&self) -> bool {
         match self.program {
-            SeedProgram::Older | SeedProgram::Outdated | SeedProgram::Newer => true,
+            SeedProgram::Outdated | SeedProgram::Newer => true,
             SeedProgram::UnknownEnvelope | SeedProgram::Unencrypted => !self.is_keyed,
             SeedProgram::Compatible
             | SeedProgram::OlderOfOtherCluster
@@ -201,7 +195,6 @@ impl SeedCheckModel {
     /// Returns the seed's response to a dial, or `None` if it closes the connection.
     fn respond(&mut self, dial: &Dial) -> Option<Bytes> {
         let reply = match self.program {
-            SeedProgram::NotAnAgent => return None,
             SeedProgram::Outdated => {
                 return self
                     .seed_agent
@@ -218,7 +211,7 @@ impl SeedCheckModel {
             SeedProgram::OlderOfOtherCluster if !self.is_keyed => {
                 return Some(wire::seal(self.wire.cluster(), Kind::Refusal, &[]));
             }
-            SeedProgram::Older | SeedProgram::OlderOfOtherCluster => PROBE_ACCEPTED_REPLY,
+            SeedProgram::OlderOfOtherCluster | SeedProgram::NotAnAgent => return None,
             SeedProgram::Newer | SeedProgram::Unencrypted => NEWER_PROTOCOLS_REPLY,
             SeedProgram::Compatible => COMPATIBLE_PROTOCOLS_REPLY,
         };
@@ -228,12 +221,10 @@ impl SeedCheckModel {
             .open_in_place(&mut frame, None)
             .ok()
             .filter(|it| it.kind == Kind::Request)?;
-        let ReplayCheck::Fresh(request) = self.wire.admit_request(&opened) else {
+        let ReplayCheck::Fresh(_) = self.wire.admit_request(&opened) else {
             return Some(self.wire.seal_reply(Kind::Challenge, &[], opened.origin));
         };
-        let is_probed = request == PROBE && self.mutant != Some(Mutant::NoProbe);
-        (reply != PROBE_ACCEPTED_REPLY || is_probed)
-            .then(|| self.wire.seal_reply(Kind::Reply, reply, opened.origin))
+        Some(self.wire.seal_reply(Kind::Reply, reply, opened.origin))
     }
 
     /// Ends all dials, and returns true if there were any.
@@ -338,7 +329,6 @@ fn find_violation(mutant: Option<Mutant>) -> Option<(bool, SeedProgram, [Step; 3
     let traces = steps.map(|first| steps.map(|second| steps.map(|third| [first, second, third])));
     let traces = traces.as_flattened().as_flattened();
     let programs = [
-        Older,
         Outdated,
         Unencrypted,
         Newer,
@@ -371,7 +361,6 @@ fn only_seeds_that_may_have_the_cluster_block_bootstrap() {
 #[test]
 fn each_mutant_is_caught() {
     for mutant in [
-        Mutant::NoProbe,
         Mutant::ForgetsWhenDown,
         Mutant::TrustsUnauthenticatedPeer,
         Mutant::IgnoresRelease,
@@ -389,8 +378,8 @@ fn wait_reason_names_incompatible_peer_until_upgraded() {
     let no_mutant = None;
 
     for has_gossip_key in [false, true] {
-        // The only founder dials its seed, where an agent with an older protocol answers.
-        let mut model = SeedCheckModel::new(has_gossip_key, SeedProgram::Older, no_mutant);
+        // The only founder dials its seed, where an outdated agent answers.
+        let mut model = SeedCheckModel::new(has_gossip_key, SeedProgram::Outdated, no_mutant);
         model.take_step(Step::Answer);
         model.wait_past_seed_timeout();
 

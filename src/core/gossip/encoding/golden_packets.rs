@@ -1,4 +1,4 @@
-//! Packets recorded from earlier releases, which every later version must still decode or recognise.
+//! Packets recorded from earlier releases, which every later version must still decode.
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 
@@ -8,13 +8,12 @@ use zeroize::Zeroizing;
 use super::{
     cbor,
     packet::SwimPacket,
-    protocol_version::{self, PROBE},
     tcp_messages::{EncodedState, Reply, Request},
 };
 use crate::{
-    bootstrap::{Body, Message, incompatible_peers::PeerProtocolMismatch},
+    bootstrap::{Body, Message},
     gossip::{
-        DialError, Gossip, Record, Settings, Timing,
+        Gossip, Record, Settings, Timing,
         fixture::{cluster, peer, start},
         identity::peer::get_generation,
         leave,
@@ -26,7 +25,6 @@ use crate::{
     wire::{self, Encryption, Key, Keyring, Kind, Wire},
 };
 
-const PROTOCOL_1: &str = include_str!("golden_packets/protocol-1.txt");
 const PROTOCOL_2: &str = include_str!("golden_packets/protocol-2.txt");
 /// Length of the packet id with which an encrypted request begins.
 const FRESHNESS_PROOF: usize = 22;
@@ -93,14 +91,6 @@ fn sender_of(state: EncodedState) -> Arc<Record> {
         .unwrap()
 }
 
-fn incompatible(agent: &mut Gossip) -> Vec<(SocketAddr, PeerProtocolMismatch)> {
-    agent
-        .check_protocols(&[], start())
-        .incompatible
-        .into_iter()
-        .collect()
-}
-
 /// The packets were recorded from server `n1` of an earlier release. Their second byte is the envelope's version.
 #[test]
 fn states_of_protocol_2_decode_in_each_envelope() {
@@ -113,7 +103,6 @@ fn states_of_protocol_2_decode_in_each_envelope() {
 
         let (kind, payload) = open_recorded(PROTOCOL_2, name);
         assert_eq!(kind, Kind::Request, "{name}");
-        assert_eq!(protocol_version::older_sender(&payload), None, "{name}");
 
         let Request::Exchange(state) = cbor::read(&payload).unwrap() else {
             panic!("{name}")
@@ -217,106 +206,11 @@ fn swim_message_of_protocol_2_decodes() {
 }
 
 #[test]
-fn protocol_1_request_identifies_its_sender() {
-    let sender: SocketAddr = SENDER.parse().unwrap();
-    for name in ["plain-exchange", "sealed-exchange"] {
-        assert_eq!(
-            protocol_version::older_sender(&open_recorded(PROTOCOL_1, name).1),
-            Some(sender),
-            "{name}"
-        );
-    }
-}
-
-#[test]
-fn protocol_1_caller_is_listed_as_incompatible_only_if_its_request_is_credible() {
-    let sender: SocketAddr = SENDER.parse().unwrap();
-
-    // Delivers the named recorded request, and returns the peers that the agent then lists as incompatible.
-    let incompatible_after = |mut agent: Gossip, name, from| {
-        agent.handle_request(
-            from,
-            &mut packets(PROTOCOL_1).remove(name).unwrap(),
-            start(),
-        );
-        incompatible(&mut agent)
-    };
-
-    // Without encryption, a request is credible if it comes from the host that it names as its sender.
-    assert_eq!(
-        incompatible_after(agent(NO_ENCRYPTION), "plain-exchange", sender),
-        [(sender, PeerProtocolMismatch::Older)]
-    );
-    assert_eq!(
-        incompatible_after(agent(NO_ENCRYPTION), "plain-exchange", peer(9).addr()),
-        [],
-        "sent from another host"
-    );
-
-    // With encryption, it needs the key and a proof of freshness from this process, which a recording lacks.
-    assert_eq!(
-        incompatible_after(agent(Some(encryption())), "plain-exchange", sender),
-        [],
-        "sent without the key"
-    );
-    assert_eq!(
-        incompatible_after(agent(Some(encryption())), "sealed-exchange", sender),
-        [],
-        "replayed"
-    );
-}
-
-/// The caller sends a recorded request of protocol 1, which this agent no longer supports.
-#[test]
-fn incompatible_non_seed_caller_is_forgotten_after_a_minute() {
-    let mut agent = agent(NO_ENCRYPTION);
-    let now = start();
-    let mut request = packets(PROTOCOL_1).remove("plain-exchange").unwrap();
-    agent.handle_request(SENDER.parse().unwrap(), &mut request, now);
-
-    let mut incompatible_peers_after = |seconds: u64| {
-        while let Some(due) = agent
-            .poll_timeout()
-            .filter(|due| due.duration_since(now).as_secs() < seconds)
-        {
-            agent.handle_timeout(due);
-        }
-
-        incompatible(&mut agent).len()
-    };
-
-    assert_eq!(incompatible_peers_after(55), 1);
-    assert_eq!(incompatible_peers_after(65), 0);
-}
-
-#[test]
-fn recognises_protocol_1_response_to_probe() {
-    let mut agent = agent(NO_ENCRYPTION);
-    let seed = peer(2).addr();
-    let now = start();
-    agent.set_seeds([seed], now);
-
-    // The seed closes the connection without an answer, so the agent probes for its version.
-    let exchange = agent.poll_dial().unwrap().exchange;
-    agent.handle_reply(exchange, Err(DialError::Closed), now);
-    let probe = agent.poll_dial().unwrap();
-    assert_eq!(probe.frame, wire::seal(&cluster(), Kind::Request, PROBE));
-
-    // The seed answers as a recorded agent of protocol 1 did.
-    let mut reply = packets(PROTOCOL_1).remove("plain-probe-reply").unwrap();
-    agent.handle_reply(probe.exchange, Ok(&mut reply), now);
-    assert_eq!(
-        incompatible(&mut agent),
-        [(seed, PeerProtocolMismatch::Older)]
-    );
-}
-
-#[test]
 fn requests_of_other_versions_get_the_documented_response() {
     let ask = |mut agent: Gossip, request: &[u8]| {
         agent.handle_request(peer(2).addr(), &mut request.to_vec(), start())
     };
-    let request = |payload| wire::seal(&cluster(), Kind::Request, payload);
+    let request = |payload: &[u8]| wire::seal(&cluster(), Kind::Request, payload);
 
     // The CBOR reply `[8, [2, 2]]` says that only protocol versions 2 to 2 are supported.
     let unsupported = Some(wire::seal(&cluster(), Kind::Reply, b"\x82\x08\x82\x02\x02"));
@@ -341,10 +235,7 @@ fn requests_of_other_versions_get_the_documented_response() {
         "the sender is not authenticated"
     );
 
-    // Only agents of protocol 1 answer the version probe, which is how callers recognise them.
-    assert_eq!(
-        ask(agent(NO_ENCRYPTION), &request(PROBE)),
-        None,
-        "this agent must not be taken for protocol 1"
-    );
+    // The last release sends this unsigned bootstrap message, and refuses whoever acknowledges it.
+    let unsigned = request(b"\x82\x02\x82\x50protocol probe 1\x40");
+    assert_eq!(ask(agent(NO_ENCRYPTION), &unsigned), None);
 }

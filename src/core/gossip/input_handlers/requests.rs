@@ -53,13 +53,6 @@ impl Gossip {
             InboundRequest::Request(request, origin) => (request, origin),
             // The link has dealt with the frame itself, for example as a possible replay or as unreadable.
             InboundRequest::Answered(answer) => return answer,
-            // The sender speaks an older protocol. That is recorded, because an incompatible agent blocks bootstrap.
-            InboundRequest::Incompatible(addr, mismatch) => {
-                self.parts
-                    .joining
-                    .record_protocol(addr, Some(mismatch), now);
-                return None;
-            }
         };
 
         // A node that has stopped gossiping still answers challenges, so that its duplicate learns that it has stopped.

@@ -198,16 +198,6 @@ impl Link {
             return InboundRequest::Answered(Some(challenge));
         };
 
-        // Report a request in protocol version 1 with the address that its sender advertises. Without encryption anyone
-        // could claim that address, so its IP must match the connection's source.
-        let is_encrypted = opened.origin.is_some();
-        if let Some(addr) = protocol_version::older_sender(payload)
-            && (is_encrypted || is_same_host(from, addr))
-        {
-            self.count_refused();
-            return InboundRequest::Incompatible(addr, PeerProtocolMismatch::Older);
-        }
-
         match minicbor::decode(payload) {
             Ok(request) => InboundRequest::Request(Some(request), opened.origin),
             Err(error) => {
@@ -304,14 +294,12 @@ impl Link {
             Ok(Err(WireError::OtherCluster(name))) => Some(name.clone()),
             Ok(_) | Err(_) => None,
         };
-        // Check whether the response shows an incompatible protocol version. If this attempt sent the version probe
-        // instead of the real request, an acknowledgement shows that the peer is older.
-        let was_version_probe = retries.as_ref().is_some_and(RequestRetries::is_probe);
-        let mismatch = match &reply {
-            Ok(Ok(opened)) => protocol_version::mismatch(opened, was_version_probe),
-            Ok(Err(error)) if self.is_later_envelope(error) => Some(PeerProtocolMismatch::Newer),
-            Ok(Err(_)) | Err(_) => None,
+        let is_newer = match &reply {
+            Ok(Ok(opened)) => protocol_version::is_newer(opened),
+            Ok(Err(error)) => self.is_later_envelope(error),
+            Err(_) => false,
         };
+        let mismatch = is_newer.then_some(PeerProtocolMismatch::Newer);
 
         // Reduce all kinds of failure to one message. An incompatible peer is a failure even if its response is
         // readable.
@@ -585,9 +573,7 @@ impl Link {
         let Some(likeliest_key) = keys.pop() else {
             // Encryption is off.
             let (frame, packet_id) = self.wire.seal_request(waiting.to, None, &payload);
-            // The only retry is a probe for an older protocol version, and only if the peer may be a seed.
-            let retries = RequestRetries::plain(waiting.purpose);
-            return self.build_dial(waiting, frame, packet_id, retries);
+            return self.build_dial(waiting, frame, packet_id, None);
         };
 
         // If the peer closes the connection without an answer, the remaining keys are tried in turn.

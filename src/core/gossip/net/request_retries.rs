@@ -1,12 +1,11 @@
-//! Retries of a request: with a freshness proof, under another key, as a probe for an older protocol, or as a query for
-//! the peer's cluster name.
+//! Retries of a request: with a freshness proof, under another key, or as a query for the peer's cluster name.
 
 use std::net::SocketAddr;
 
 use bytes::Bytes;
 
 use crate::{
-    gossip::{encoding::protocol_version::PROBE, inter_component_action::DialPurpose},
+    gossip::inter_component_action::DialPurpose,
     wire::{KeyId, PacketId, Wire},
 };
 
@@ -28,10 +27,7 @@ pub(crate) struct RequestRetries {
 
 #[derive(Debug, Clone, Copy)]
 enum RequestAttempt {
-    Request(Option<KeyId>),
-    /// An attempt that sends [`PROBE`] instead of the real request, to find out whether the peer speaks protocol
-    /// version 1. Such a peer cannot decode the real request.
-    Probe(Option<KeyId>),
+    Request(KeyId),
     /// An attempt that asks for the peer's cluster name. An agent of another cluster cannot decrypt the real request
     /// even with the right key, but it can answer this query.
     NameQuery(KeyId),
@@ -51,49 +47,28 @@ pub(crate) enum AttemptOutcome {
 impl RequestRetries {
     /// Plans how to send an encrypted request. It is first encrypted with `key`. Each time the peer closes the
     /// connection without answering, the next of the keys in `others` is tried, last one first. If the peer may be a
-    /// seed, and so need not be a member, further attempts under each key then find out whether it speaks an older
-    /// protocol or belongs to another cluster.
+    /// seed, and so need not be a member, further attempts under each key then find out whether it belongs to
+    /// another cluster.
     pub(crate) fn new(
         payload: Vec<u8>,
         key: KeyId,
         others: &[KeyId],
         purpose: DialPurpose,
     ) -> Self {
-        // Attempts are taken from the end: the request under the other keys, then version probes, then name queries.
+        // Attempts are taken from the end: the request under the other keys, then name queries.
         let mut untried = Vec::new();
         if may_be_seed(purpose) {
             let all_keys = others.iter().copied().chain([key]);
-            untried.extend(all_keys.clone().map(RequestAttempt::NameQuery));
-            untried.extend(all_keys.map(|key| RequestAttempt::Probe(Some(key))));
+            untried.extend(all_keys.map(RequestAttempt::NameQuery));
         }
-        untried.extend(others.iter().map(|key| RequestAttempt::Request(Some(*key))));
+        untried.extend(others.iter().copied().map(RequestAttempt::Request));
 
         Self {
             payload,
-            attempt: RequestAttempt::Request(Some(key)),
+            attempt: RequestAttempt::Request(key),
             untried,
             challenges_left: MAX_CHALLENGES,
         }
-    }
-
-    /// Plans what to do if an unencrypted request gets no answer. The request is not repeated, but a peer that may be a
-    /// seed is checked for an older protocol version. Returns `None` if there is nothing to try.
-    pub(crate) fn plain(purpose: DialPurpose) -> Option<Self> {
-        if !may_be_seed(purpose) {
-            return None;
-        }
-
-        Some(Self {
-            payload: Vec::new(),
-            attempt: RequestAttempt::Request(None),
-            untried: vec![RequestAttempt::Probe(None)],
-            challenges_left: 0,
-        })
-    }
-
-    /// Returns true if the current attempt only checks whether the peer speaks an older protocol version.
-    pub(crate) fn is_probe(&self) -> bool {
-        matches!(self.attempt, RequestAttempt::Probe(_))
     }
 
     /// Returns the next attempt at the request, given how the current attempt ended, or `None` if there is nothing more
@@ -116,8 +91,7 @@ impl RequestRetries {
     /// is needed to authenticate the response.
     pub(crate) fn seal(&self, wire: &mut Wire, to: SocketAddr) -> (Bytes, Option<PacketId>) {
         match self.attempt {
-            RequestAttempt::Request(key) => wire.seal_request(to, key, &self.payload),
-            RequestAttempt::Probe(key) => wire.seal_request(to, key, PROBE),
+            RequestAttempt::Request(key) => wire.seal_request(to, Some(key), &self.payload),
             RequestAttempt::NameQuery(key) => wire.seal_name_query(key),
         }
     }

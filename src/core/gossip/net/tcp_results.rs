@@ -29,8 +29,6 @@ pub(crate) enum InboundRequest {
     Request(Option<Request>, Option<PacketOrigin>),
     /// The request needs no further handling. Holds the response frame to send, if any.
     Answered(Option<Bytes>),
-    /// The request comes from an incompatible agent that gossips at this address.
-    Incompatible(SocketAddr, PeerProtocolMismatch),
 }
 
 /// The result of a finished outbound request.
