@@ -41,8 +41,8 @@ metadata:
 rules:
   # To discover the other agents.
   - {apiGroups: [""], resources: [pods], verbs: [list, watch]}
-  # To follow the replicas and their ordinals. An agent of 0.9.0 reads the scale instead.
-  - {apiGroups: [apps], resources: [statefulsets, statefulsets/scale], resourceNames: ["etcd"], verbs: [get]}
+  # To follow the replicas and their ordinals.
+  - {apiGroups: [apps], resources: [statefulsets], resourceNames: ["etcd"], verbs: [get]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

@@ -81,7 +81,6 @@ pub use self::{
     copies::{Copies, Going, Holder, Incomplete, MustStay},
     creator::Asker,
     data_problem::DataProblem,
-    departures::is_retirement_known,
     evidence::{Consequence, Departure, Host, digest},
     identity::{DataIdentity, RecordAs, Refusal, RefusalKind, SeatReport},
     intent::{Participation, SuccessionRequest},

@@ -79,7 +79,7 @@ def test_serf_guide_names_existing_flags_commands_and_events(cluster):
         cells = re.findall(r"(?m)([^|]*)\|$", section)
         return re.findall("`(.*?)`", " ".join(cells))
 
-    help_text = host.check("chronik-agent --help")
+    help_text = host.check("chronik-agent --help-all")
     for replacement in last_column(flags):
         if replacement.startswith("--"):
             assert replacement.split()[0] in re.findall("--[a-z-]+", help_text)

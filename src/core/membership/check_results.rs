@@ -13,11 +13,11 @@ use crate::{
 /// Limits the time for which a member's check can occupy a socket of another agent, or delay its answer.
 pub const MAX_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The state of the entries that announce a drain. Release 0.6.0 takes any unknown state for a failing check.
+/// The state of the entries that announce a drain. They are no results of a check.
 const DRAINING: &str = "draining";
 /// The entry that stands for the whole host, which may have no endpoint.
 const HOST_DRAINING: &str = "chronik.host=draining";
-/// The entry that is present while the checks with the option `copy` pass. Release 0.9.0 skips an entry without a state.
+/// The entry that is present while the checks with the option `copy` pass.
 const COMPLETE_COPY: &str = "copy";
 
 /// The result of an endpoint's health check.
@@ -35,14 +35,7 @@ pub enum CheckState {
 pub type CheckResults = BTreeMap<EndpointName, CheckState>;
 
 /// Returns the value of [`ReservedTag::Checks`], such as `api=passing,kafka=failing`.
-///
-/// A drain adds an entry for each of the `endpoints`, which replaces the check's result in release 0.6.0.
-pub fn encode(
-    results: &CheckResults,
-    shows_copy: bool,
-    endpoints: &Endpoints,
-    is_draining: bool,
-) -> Option<String> {
+pub fn encode(results: &CheckResults, shows_copy: bool, is_draining: bool) -> Option<String> {
     let entry = |(endpoint, state): (&EndpointName, &CheckState)| match state {
         CheckState::Passing => format!("{endpoint}=passing"),
         CheckState::Failing => format!("{endpoint}=failing"),
@@ -53,7 +46,6 @@ pub fn encode(
         entries.push(COMPLETE_COPY.to_owned());
     }
     if is_draining {
-        entries.extend(endpoints.keys().map(|name| format!("{name}={DRAINING}")));
         entries.push(HOST_DRAINING.to_owned());
     }
 
@@ -116,22 +108,13 @@ pub fn has_failing_check(member: &Member) -> bool {
 mod tests {
     use super::*;
 
-    /// Peers of release 0.6.0 use the last entry for an endpoint, so they would miss a drain that came first.
     #[test]
-    fn draining_entry_comes_after_the_check_result() {
-        let web: EndpointName = "web".parse().unwrap();
-        let results = CheckResults::from([(web.clone(), CheckState::Passing)]);
-        let endpoints = Endpoints::from([(web, "10.0.0.1:80".to_owned())]);
+    fn drain_adds_one_entry_and_keeps_the_results() {
+        let results = CheckResults::from([("web".parse().unwrap(), CheckState::Passing)]);
         let is_draining = true;
 
-        let announced = encode(&results, false, &endpoints, is_draining).unwrap();
+        let announced = encode(&results, false, is_draining).unwrap();
 
-        let check_result = "web=passing";
-        let endpoint_drain = "web=draining";
-        let host_drain = "chronik.host=draining";
-        assert_eq!(
-            announced,
-            [check_result, endpoint_drain, host_drain].join(",")
-        );
+        assert_eq!(announced, "web=passing,chronik.host=draining");
     }
 }

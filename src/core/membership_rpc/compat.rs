@@ -1,13 +1,10 @@
-//! Converts between typed values and the texts in which agents of all releases exchange them.
+//! Converts between typed values and the texts in which agents exchange them.
 
 use super::message::{ChangeOperation, ChangeResponse, ChangeResult, ChangeResultKind};
 use crate::node::NodeId;
 
-/// The response of an agent that does not make the changes. Release 0.9.0 recognises it by this text.
-const NOT_LEADER: [&str; 2] = [
-    "the server is no longer the leader",
-    "the server that led does not lead any more",
-];
+/// The response of an agent that does not make the changes. The requester recognises it by this text.
+const NOT_LEADER: &str = "the server is no longer the leader";
 /// Follows the member's name. An agent that does not know it finds no such member, and refuses.
 const ACCEPTS_DATA_LOSS: &str = " --i-will-lose-data";
 
@@ -55,13 +52,13 @@ impl<'a> ChangeTarget<'a> {
 impl ChangeResult {
     /// Returns the answer of an agent whose server is not the leader.
     pub fn not_leader() -> Self {
-        Self::of(ChangeResultKind::Waits)(NOT_LEADER[0].to_owned())
+        Self::of(ChangeResultKind::Waits)(NOT_LEADER.to_owned())
     }
 }
 
 impl ChangeResponse {
     /// Returns false for [`ChangeResult::not_leader`].
     pub fn is_from_leader(&self) -> bool {
-        !NOT_LEADER.contains(&self.text.as_str())
+        self.text != NOT_LEADER
     }
 }

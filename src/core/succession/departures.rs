@@ -18,7 +18,7 @@ use super::{
     voter_hosts::VoterHosts,
 };
 use crate::{
-    bootstrap::{Attestation, Cluster},
+    bootstrap::Attestation,
     discovery::{ListedHost, Power},
     membership::{Member, Membership, ReservedTag},
     node::NodeId,
@@ -96,14 +96,6 @@ impl Departures {
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         self.due_at
     }
-}
-
-/// Returns true once every live voter knows that `leaver` is leaving permanently, or if it has no vote.
-pub fn is_retirement_known(leaver: NodeId, cluster: &Cluster, membership: &Membership) -> bool {
-    let mut voters = membership
-        .active()
-        .filter(|member| cluster.has_voter(member.id));
-    !cluster.has_voter(leaver) || voters.all(|voter| Notes::of(voter).gone.contains_key(&leaver))
 }
 
 /// Returns the evidence that needs no waiting time.

@@ -24,7 +24,8 @@ pub struct Settings {
     pub founders: Option<Vec<NodeId>>,
     pub cluster_id: Option<ClusterId>,
     pub join_only: bool,
-    /// Always `strict`.
+    /// Always `strict`. A running `exec` of the last release requires it.
+    #[serde(default)]
     pub seed_gate: String,
     pub role: Role,
     pub cluster: ClusterName,

@@ -289,15 +289,12 @@ const MAX_EXAMPLE_LEN: usize = 64;
 
 const WRITE_INFALLIBLE: &str = "writing to a String cannot fail";
 
-/// The width to which the list of flag names is wrapped.
-const LINE_WIDTH: usize = 100;
-
 /// How much the program's own help shows. Each level begins with the one before it.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum HelpLevel {
     /// `-h`: the first steps, and the common commands and flags.
     Summary,
-    /// `--help`: every command, the sidecar's flags, and the names of the other flags.
+    /// `--help`: every command, and the sidecar's flags.
     Sidecar,
     /// `--help-all`: every command, and every flag with its description, default and variable.
     All,
@@ -334,7 +331,7 @@ pub(super) fn with_grouped_help(program: Command, level: HelpLevel) -> Command {
         }
         HelpLevel::Sidecar => {
             text += SIDECAR_FLAGS;
-            text += &other_flag_names(&program);
+            text += "\nUse --help-all for every flag.\n";
             text += &other_commands(&program);
             text += &format!("{{after-help}}\n\n{}", examples(""));
         }
@@ -354,33 +351,6 @@ pub(super) fn with_grouped_help(program: Command, level: HelpLevel) -> Command {
         .arg(help_all)
         .mut_subcommands(|command| with_examples(command).hide(true))
         .help_template(text)
-}
-
-/// Names the flags that `--help` does not describe. The `CloudFormation` template of 0.9.0 searches `--help` for a
-/// flag to learn whether the agent supports it. Later templates do not.
-fn other_flag_names(program: &Command) -> String {
-    let is_described = |flag: &String| {
-        let row = format!("\n  {flag} ");
-        COMMON_FLAGS.contains(&row) || SIDECAR_FLAGS.contains(&row)
-    };
-    let flags = program
-        .get_arguments()
-        .filter(|arg| !arg.is_hide_set())
-        .filter_map(Arg::get_long)
-        .map(|name| format!("--{name}"))
-        .filter(|flag| !is_described(flag));
-
-    let mut text = "\nOther flags, which --help-all describes:\n".to_owned();
-    let mut line = " ".to_owned();
-    for flag in flags {
-        if line.len() + 1 + flag.len() > LINE_WIDTH {
-            writeln!(text, "{line}").expect(WRITE_INFALLIBLE);
-            line = " ".to_owned();
-        }
-        write!(line, " {flag}").expect(WRITE_INFALLIBLE);
-    }
-    writeln!(text, "{line}").expect(WRITE_INFALLIBLE);
-    text
 }
 
 fn other_commands(program: &Command) -> String {

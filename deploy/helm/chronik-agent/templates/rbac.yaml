@@ -13,8 +13,8 @@ metadata:
 rules:
   # To discover the other agents.
   - {apiGroups: [""], resources: [pods], verbs: [list, watch]}
-  # To follow the replicas and their ordinals. An agent of 0.9.0 reads the scale instead.
-  - {apiGroups: [apps], resources: [statefulsets, statefulsets/scale], resourceNames: [{{ quote $name }}], verbs: [get]}
+  # To follow the replicas and their ordinals.
+  - {apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ quote $name }}], verbs: [get]}
   {{- if include "chronik.store" . }}
   {{- $start := lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "spec" "ordinals" "start" 0 }}
   {{- $pods := list }}

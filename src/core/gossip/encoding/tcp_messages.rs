@@ -225,7 +225,7 @@ impl EncodedState {
         }
     }
 
-    /// Says that the sender has checked whom it dials. Release 0.9.0 may otherwise decline the state as misaddressed.
+    /// Asks for the receiver's state, even if this one is anonymous. Only that shows whether its release is outdated.
     pub(crate) fn checked(self) -> Self {
         Self {
             is_identity_query: Some(false),

@@ -116,7 +116,7 @@ pub(crate) async fn reload(
 
 /// Adds a drain to the metadata with which the agent starts.
 pub(crate) fn mark_draining(metadata: &mut Metadata) {
-    let announced = check_results::encode(&CheckResults::new(), false, &metadata.endpoints, true);
+    let announced = check_results::encode(&CheckResults::new(), false, true);
     ReservedTag::Checks.write(&mut metadata.tags, announced.as_deref());
 }
 

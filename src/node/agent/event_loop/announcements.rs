@@ -122,12 +122,7 @@ fn set_tags(
     let check_specs = announced_check::encode(&announced);
     // On another host, the present address may be that of an unrelated container.
     let is_withdrawn = *channels.is_draining.borrow() || turn.is_draining || is_address_pending;
-    let checks = check_results::encode(
-        &results,
-        shows_copy,
-        &machine.gossip().own_metadata().endpoints,
-        is_withdrawn,
-    );
+    let checks = check_results::encode(&results, shows_copy, is_withdrawn);
     let failures = check_failures::encode(channels.endpoint_checks.borrow().failures());
     let endpoint_ips = endpoint_ips::encode(
         &machine.gossip().own_metadata().endpoints,

@@ -12,7 +12,7 @@ use chronik_core::{
     bootstrap::ForgetRefused,
     mode::VoterSource,
     node::NodeId,
-    succession::{Going, MustStay, RECHECK_TIMEOUT, is_retirement_known},
+    succession::{Going, MustStay, RECHECK_TIMEOUT},
 };
 use chronik_rules::survivors;
 use tokio::time::timeout;
@@ -89,14 +89,7 @@ pub(crate) async fn leave_for_good(State(api): State<Api>) -> Result<Response, P
     let mut answer = Err(MustStay::Agreeing);
     let is_decided = |snapshot: &Snapshot| {
         answer = snapshot.roster.list.check_going(Going::Permanently);
-        let cluster = snapshot.founding.cluster.as_ref();
-        match &answer {
-            // An agent of 0.9.0 does not read the mark of the seat.
-            Ok(()) => cluster.is_none_or(|cluster| {
-                is_retirement_known(snapshot.about.id, cluster, &snapshot.membership)
-            }),
-            Err(reason) => !reason.is_pending(),
-        }
+        !answer.as_ref().is_err_and(MustStay::is_pending)
     };
     timeout(RETIREMENT_TIMEOUT, handle.wait_for(is_decided))
         .await

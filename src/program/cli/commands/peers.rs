@@ -102,10 +102,6 @@ pub(crate) async fn run(args: &PeersArgs, output: &mut Output<'_>) -> Result<Out
                 waiting.note(&detail);
                 return Ok(Outcome::NothingMatched);
             }
-            Err(CliError::Client(ClientError::Refused { status: 405, .. })) => {
-                waiting
-                    .set_reason("the agent is older than this command: upgrade it, or restart it");
-            }
             Err(error) => return Err(error),
         }
 

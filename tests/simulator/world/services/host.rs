@@ -222,7 +222,7 @@ impl WebHost {
         }
 
         let mut tags = Tags::new();
-        let announced = check_results::encode(&results, false, &endpoints, self.is_draining);
+        let announced = check_results::encode(&results, false, self.is_draining);
         ReservedTag::Checks.write(&mut tags, announced.as_deref());
         if self.check == Check::Http {
             ReservedTag::CheckSpecs.write(&mut tags, Some("web=http/health"));
