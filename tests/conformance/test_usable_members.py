@@ -225,18 +225,20 @@ def test_agent_that_is_cut_off_reports_nothing_as_absent(cluster):
 
 
 @pytest.mark.nightly
-def test_service_of_a_member_that_is_cut_off_stays_listed(cluster):
-    servers = [start_web_server(cluster) for _ in range(3)]
+def test_services_of_members_that_are_cut_off_stay_listed_if_they_are_needed(cluster):
+    first, second, third = servers = [start_web_server(cluster) for _ in range(3)]
     observer = start_observer(cluster)
     wait_for_list(observer, servers)
-    isolated, *others = servers
 
-    block_gossip(isolated)
-    wait_for_live_agents(observer, 3)
+    block_gossip(first)
+    eventually(lambda: listed(observer) == names([second, third]), 30)
+
+    block_gossip(second)
+    eventually(lambda: listed(observer) == names(servers), 30)
     consistently(lambda: listed(observer) == names(servers), 10)
 
-    isolated.destroy()
-    eventually(lambda: listed(observer) == names(others), 30)
+    first.destroy()
+    eventually(lambda: listed(observer) == names([third]), 60)
 
 
 class Load:
