@@ -6,7 +6,7 @@ pub(crate) mod fixture;
 
 use std::{cmp::Ordering, fmt, hash, sync::Arc};
 
-use base64::{Engine as _, engine::general_purpose::STANDARD};
+use data_encoding::BASE64;
 use ed25519_dalek::{Signature, Signer as _, SigningKey, VerifyingKey};
 use minicbor::{
     Decode, Encode,
@@ -161,7 +161,7 @@ impl hash::Hash for NodeKey {
 /// Serialises the 32-byte secret key as base64.
 impl Serialize for NodeKey {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let text = Zeroizing::new(STANDARD.encode(self.0.secret.as_bytes()));
+        let text = Zeroizing::new(BASE64.encode(self.0.secret.as_bytes()));
         serializer.serialize_str(&text)
     }
 }
@@ -170,7 +170,7 @@ impl<'de> Deserialize<'de> for NodeKey {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = Zeroizing::new(String::deserialize(deserializer)?);
         let bytes = Zeroizing::new(
-            STANDARD
+            BASE64
                 .decode(text.as_bytes())
                 .map_err(serde::de::Error::custom)?,
         );
@@ -415,14 +415,16 @@ impl<T: Statement> Serialize for Signed<T> {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         use serde::ser::Error as _;
         let bytes = minicbor::to_vec(self.to_encoding()).map_err(S::Error::custom)?;
-        serializer.serialize_str(&STANDARD.encode(bytes))
+        serializer.serialize_str(&BASE64.encode(&bytes))
     }
 }
 
 impl<'de, T: Statement> Deserialize<'de> for Signed<T> {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = String::deserialize(deserializer)?;
-        let bytes = STANDARD.decode(text).map_err(serde::de::Error::custom)?;
+        let bytes = BASE64
+            .decode(text.as_bytes())
+            .map_err(serde::de::Error::custom)?;
         let sealed = minicbor::decode(&bytes).map_err(serde::de::Error::custom)?;
         Self::verify(sealed).map_err(serde::de::Error::custom)
     }

@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use base64::{Engine as _, engine::general_purpose::STANDARD};
+use data_encoding::BASE64;
 use sha2::{Digest as _, Sha256};
 use zeroize::Zeroizing;
 
@@ -115,7 +115,7 @@ impl Key {
 
     /// Parses the format written by [`Self::to_text`]. Returns `None` if the text is not a valid key.
     pub fn parse(text: &str) -> Option<Self> {
-        let decoded = Zeroizing::new(STANDARD.decode(text).ok()?);
+        let decoded = Zeroizing::new(BASE64.decode(text.as_bytes()).ok()?);
         if decoded.len() != Self::LEN {
             return None;
         }
@@ -127,7 +127,7 @@ impl Key {
 
     /// Returns the key in base64, as it is written in a key file.
     pub fn to_text(&self) -> Zeroizing<String> {
-        Zeroizing::new(STANDARD.encode(self.bytes.as_slice()))
+        Zeroizing::new(BASE64.encode(self.bytes.as_slice()))
     }
 
     /// Returns the key's id.

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 
-use base64::{Engine as _, engine::general_purpose::STANDARD};
+use data_encoding::BASE64;
 use zeroize::Zeroizing;
 
 use super::{
@@ -38,7 +38,7 @@ fn packets(file: &str) -> BTreeMap<&str, Vec<u8>> {
         .filter(|line| !line.starts_with('#'))
         .map(|line| line.split_once(' ').unwrap());
     lines
-        .map(|(name, text)| (name, STANDARD.decode(text).unwrap()))
+        .map(|(name, text)| (name, BASE64.decode(text.as_bytes()).unwrap()))
         .collect()
 }
 
