@@ -533,7 +533,7 @@ impl Bootstrap {
         let at_ms = by.at_ms.max(latest.map_or(0, |at| at.saturating_add(1)));
         let by = Author { at_ms, ..by };
 
-        // A cluster without a server's list ends once all its founders count as gone, also in release 0.6.0. A tombstone
+        // A cluster without a server's list ends once all its founders count as gone. A tombstone
         // that matches no report only removes the member.
         if self.is_founder_with_successors(id) {
             forgotten.report = u64::MAX;

@@ -146,7 +146,7 @@ enum Envelope {
         #[n(2)] VoterHosts,
         #[n(3)] Option<Seats>,
     ),
-    /// Questions go only to agents that announce a checked copy, which release 0.9.0 does not.
+    /// Questions go only to agents that announce a checked copy.
     #[n(35)]
     Recheck(#[n(0)] ClusterId, #[n(1)] RecheckMessage),
 }
@@ -271,7 +271,7 @@ impl Succession {
             return None;
         }
 
-        // The record of an earlier release has no seats until the first update.
+        // A stored record may have no seats until the first update.
         let Some(seats) = consensus.seats() else {
             let voters = consensus.list().voters.iter();
             return Some(voters.map(|id| (*id, None)).collect());
@@ -997,7 +997,7 @@ impl Succession {
         self.hold(replies);
     }
 
-    /// A vote that was stored before 0.9.0 has no seats, and a later ballot may have to propose it again.
+    /// A stored vote may have no seats, and a later ballot may have to propose it again.
     fn agrees_to_seats(
         &self,
         proposer: NodeId,

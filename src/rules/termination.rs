@@ -43,7 +43,7 @@ const MAX_INSTANCES: usize = 32;
 
 /// Maximum number of agents that ask about one instance, which they reach while the cloud is down.
 const MAX_CHECKERS: usize = 8;
-/// The entry in [`ReservedTag::Terminated`] of an agent whose last request has failed. Earlier releases ignore it.
+/// The entry in [`ReservedTag::Terminated`] of an agent whose last request has failed.
 const FAILING_MARK: &str = "!";
 
 /// The results that the event loop publishes and acts on.

@@ -32,7 +32,7 @@ use crate::node::NodeId;
 /// Number of superseded reports that are kept of each [`Departed`] kind. It covers two complete replacements of seven
 /// voters, so the earlier lists are still there if the latest is withdrawn.
 pub(super) const KEPT_REPORTS: usize = 16;
-/// Limit on the expired entries that are remembered. It exceeds all that an earlier release can store.
+/// Limit on the expired entries that are remembered. It exceeds all that a stored record can hold.
 const MAX_REMEMBERED: usize = 4_096;
 
 /// What this process knows about the age of the replicated entries.
@@ -41,7 +41,7 @@ pub(super) struct Expiry {
     recency: BTreeMap<NodeId, Recency>,
     /// The stored entries that the digest leaves out.
     history: BTreeSet<EntryId>,
-    /// The entries that have expired since the digest last changed. Earlier releases keep sending them, and verifying
+    /// The entries that have expired since the digest last changed. A peer may still send them, and verifying
     /// them again would use up the signature budget of every response.
     expired: BTreeSet<EntryId>,
     digest: Option<u64>,
@@ -94,7 +94,7 @@ impl Expiry {
             }
         }
 
-        // While the history is short, nothing has expired, and the digest equals that of earlier releases.
+        // While the history is short, nothing has expired, and the digest covers all of it.
         self.history = old_commands.into_keys().collect();
         if superseded.len() >= KEPT_REPORTS {
             for reporter in &superseded {

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use super::{Member, MemberStatus, Membership, ReservedTag};
 use crate::node::{Role, Tags};
 
-/// The reserved tag in which an agent announces its datacenter. Earlier releases pass it on like any other tag.
+/// The reserved tag in which an agent announces its datacenter.
 pub const TAG: &str = ReservedTag::Datacenter.name();
 
 /// Maximum time between the failures of two members that count as one outage. A member that failed long ago is no

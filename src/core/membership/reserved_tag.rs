@@ -4,7 +4,7 @@ use crate::node::{TagKey, Tags};
 
 macro_rules! reserved_tags {
     ($($(#[$doc:meta])* $name:ident = $key:literal,)*) => {
-        /// A tag that an agent sets itself. Earlier releases pass on those that they do not know.
+        /// A tag that an agent sets itself. Agents pass on those that they do not know.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
         #[expect(missing_docs, reason = "`gossip/PROTOCOL.md` describes every tag")]
         pub enum ReservedTag {

@@ -40,7 +40,7 @@ pub(super) struct Vote {
     pub(super) ballot: Ballot,
     #[n(1)]
     pub(super) voters: Voters,
-    /// `None` if the vote was first stored by a release before 0.9.0.
+    /// `None` if the vote comes from a stored record without seats.
     #[n(2)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) seats: Option<Seats>,

@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 #[serde(rename_all = "snake_case")]
 #[cbor(index_only)]
 pub(super) enum Content {
-    /// It has not spoken, or an agent of 0.9.0 has passed the seats on without their contents.
+    /// It has not spoken, or the seats were stored without their contents.
     #[default]
     #[n(0)]
     Unknown,

@@ -189,7 +189,7 @@ impl CreatorFacts<'_> {
                 .is_some_and(|creator| self.gone.contains(&creator))
     }
 
-    /// Returns the creator if it may run 0.9.0, which creates the cluster without a ballot.
+    /// Returns the creator of seats that were stored without their contents. It may have created the cluster without a ballot.
     fn unknown_creator(&self) -> Option<NodeId> {
         let seat = self.seats.entry_of(self.seats.creation.creator?)?;
         (seat.content == Content::Unknown).then_some(seat.holder)

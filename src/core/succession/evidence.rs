@@ -12,7 +12,7 @@ use crate::{
     node::NodeId,
 };
 
-/// Marks an instance in [`ReservedTag::Terminated`] that is only shutting down. Earlier releases ignore such an entry.
+/// Marks an instance in [`ReservedTag::Terminated`] that is only shutting down.
 const SHUTTING_DOWN_MARK: &str = "~";
 
 /// The evidence that a member is gone, the strongest first.
@@ -232,9 +232,9 @@ mod tests {
         );
     }
 
-    /// Release 0.8.0 compares each entry with the plain digest, and gives up data if they are equal.
+    /// An entry that equals the plain digest lets the agents give up data.
     #[test]
-    fn earlier_release_does_not_take_a_shutdown_for_a_termination() {
+    fn only_a_termination_is_announced_as_the_plain_digest() {
         assert_eq!(Departure::Terminated.confirmation("aws:a"), digest("aws:a"));
         assert_ne!(
             Departure::ShuttingDown.confirmation("aws:a"),

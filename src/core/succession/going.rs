@@ -64,7 +64,7 @@ impl Seating<'_> {
 
         let describe = |seat: &Seat| {
             let member = self.view.membership.members.get(&seat.holder);
-            // An agent of 0.9.0 only announces that it leaves.
+            // An agent announces that it leaves before a ballot marks its seat.
             let is_retiring = member.is_some_and(|member| Notes::of(member).is_retiring);
             Holder {
                 id: seat.holder,

@@ -9,7 +9,7 @@ use crate::{
     node::NodeId,
 };
 
-/// The word for each kind of evidence. Release 0.8.0 knows only `terminated`, `retired` and `unlisted`.
+/// The word for each kind of evidence.
 const DEPARTURE_WORDS: [(Departure, &str); 6] = [
     (Departure::Terminated, "terminated"),
     (Departure::NewAgent, "new_agent"),

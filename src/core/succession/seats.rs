@@ -1,7 +1,7 @@
 //! Gives each voter a numbered seat, which its successor inherits, and an ordinal, which no other member ever has.
 //!
 //! A seat also records whether its holder has data, and the ordinal of the data that it had before, so that this data can
-//! return to it. The seats are part of the value that each ballot chooses. Releases before 0.9.0 stored lists without them.
+//! return to it. The seats are part of the value that each ballot chooses. A stored list may lack them.
 //! An agent that has such a list derives the seats from the last ones that it knew, and the best derivation wins.
 
 use std::{cmp::Reverse, net::IpAddr};
@@ -332,7 +332,7 @@ impl Seats {
         }
     }
 
-    /// Returns these seats as an agent of 0.9.0 passes them on.
+    /// Returns these seats without their contents, as a stored record of version 1 has them.
     pub(super) fn without_contents(&self) -> Self {
         let mut seats = self.clone();
         for seat in &mut seats.entries {

@@ -16,7 +16,7 @@ use crate::{
     node::NodeId,
 };
 
-/// Stands in for the instance of a host that was too new to be listed. Release 0.7.0 takes it for one that may return.
+/// Stands in for the instance of a host that was too new to be listed.
 const NOT_YET_LISTED: &str = "not-yet-listed";
 
 /// The hosts of the current voters, as far as they are known. An entry ends with its voter's place on the list.

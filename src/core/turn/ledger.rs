@@ -69,7 +69,7 @@ pub struct Report {
     /// The granted request under which the server may stop at any moment.
     #[n(2)]
     pub active: Option<Request>,
-    /// The id of the last request in whose turn the server has failed. It is not in the ledger, which earlier releases must echo.
+    /// The id of the last request in whose turn the server has failed. It is not in the ledger, which every voter must echo.
     #[n(3)]
     pub failed: Option<u64>,
 }

@@ -17,7 +17,7 @@ use super::transport;
 
 /// Idle time before a keep-alive. It is below the time for which the clouds' firewalls remember a connection.
 const KEEP_ALIVE_TIME: Duration = Duration::from_secs(60);
-/// A connection that has lasted this long is opened again at once. An agent of 0.9.0 closes it after 10 s.
+/// A connection that has lasted this long is opened again at once.
 const STABLE_TIME: Duration = Duration::from_secs(5);
 /// The delay after a shorter connection doubles within these bounds, because a proxy or a firewall may close every one.
 const MIN_DELAY: Duration = Duration::from_secs(1);

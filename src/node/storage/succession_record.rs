@@ -11,7 +11,7 @@ use super::{
     state_dir::StateError,
 };
 
-/// The seats have a version of their own, because 0.9.0 can read those of version 2, and only drops their contents.
+/// The seats have a version of their own, because adding their contents left the rest of the record as it was.
 const SEATS_VERSION: u32 = 2;
 
 #[derive(Serialize, Deserialize)]

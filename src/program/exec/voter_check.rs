@@ -20,7 +20,7 @@ const PORT_CHECK_DELAY: Duration = Duration::from_millis(300);
 /// How long a voter that accepts the connection may take to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 const VERSION: u32 = 2;
-/// The version of release 0.6.0, which stored any server that had a voter's name.
+/// The first version, which stored any server that had a voter's name.
 const UNIDENTIFIED_VERSION: u32 = 1;
 const MODE: u32 = 0o600;
 

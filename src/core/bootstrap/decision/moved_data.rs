@@ -2,7 +2,7 @@
 //!
 //! Each agent publishes a claim to its server's data, and a dead voter's place goes to a live agent with the same claim.
 //! The new agent therefore withholds its claim while the data's former host may still run the server. Peers need no
-//! rule of their own, so those of earlier releases follow too.
+//! rule of their own.
 //!
 //! This applies to data that a launcher is about to start beside a driver. A server that already runs is only reported.
 

@@ -4,7 +4,7 @@
 //! `model_check/replaced_voters` checks that.
 //!
 //! The successors cannot bootstrap without an operator, because a replaced
-//! founder that is out of reach, or runs release 0.6.0, may still do so with the initial configuration.
+//! founder that is out of reach may still do so with the initial configuration.
 
 use super::{
     inputs::DecisionInputs,

@@ -1,6 +1,6 @@
 //! Chooses the member to which this node keeps a TCP connection, so that a crash need not wait for the next probe.
 //!
-//! The kernel closes that connection when the member's process exits. So do proxies, firewalls and agents of 0.9.0, so a
+//! The kernel closes that connection when the member's process exits. So do proxies and firewalls, so a
 //! close only starts a probe. Every member is the neighbour of the one before it in id order.
 
 use std::time::Instant;

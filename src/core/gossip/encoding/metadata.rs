@@ -17,7 +17,7 @@ pub const MAX_RUMOUR: usize = 600;
 /// Maximum size of encoded metadata in bytes. Metadata is replicated to every member, so it is not meant for
 /// application data.
 pub const MAX_METADATA: usize = 16 << 10;
-/// Maximum number of tags beyond `MAX_TAGS`, which the reserved ones need. Release 0.9.0 accepts no more.
+/// Maximum number of tags beyond `MAX_TAGS`, which the reserved ones need. Peers refuse a record with more.
 const MAX_EXTRA_TAGS: usize = 32;
 /// Longest agent version that is shown, in bytes.
 const MAX_VERSION_LEN: usize = 64;
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn earlier_releases_see_every_reserved_tag_within_their_limit() {
+    fn full_record_has_room_for_every_reserved_tag() {
         // The sample has a `zone` tag. With these user tags and the reserved ones, it exceeds `MAX_TAGS`.
         let mut full = metadata();
         full.tags.extend(
@@ -318,8 +318,7 @@ mod tests {
         let bytes = encode(&full).unwrap();
         assert_eq!(decode(&bytes), Ok(full));
 
-        // The excess goes into a second field. Earlier releases read only `tags`, which must hold those that agents act
-        // on.
+        // The excess goes into a second field. The first holds the tags that agents act on.
         let EncodedMetadata { tags, .. } = minicbor::decode(&bytes).unwrap();
         assert_eq!(tags.len(), MAX_TAGS);
         for tag in gossiped {
