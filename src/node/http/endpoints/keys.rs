@@ -1,7 +1,7 @@
 //! Handles `GET /v1/keys` and `POST /v1/keys/{install,use,remove}`, which list and change the gossip encryption keys of
 //! all members. Responses identify keys by id only.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use axum::{
     body::Body,
@@ -9,7 +9,10 @@ use axum::{
     http::{HeaderMap, StatusCode},
     response::Response,
 };
-use chronik_core::wire::{Key, KeyChange, KeyId, KeyState, MemberKeys};
+use chronik_core::{
+    node::NodeId,
+    wire::{Key, KeyChange, KeyId, KeyState, MemberKeys},
+};
 use chronik_os::private_file;
 use tokio::time::{sleep, timeout};
 use zeroize::Zeroizing;
@@ -93,12 +96,19 @@ async fn apply_key_change(api: &Api, change: KeyChange) -> Result<Response, Prob
     }
 
     let mut members = query_keyrings(api, Some(change.clone())).await?;
+    let mut unreached = unreached_among(&members);
     let poll_until_settled = async {
         loop {
             sleep(POLL_INTERVAL).await;
             members = query_keyrings(api, None).await?;
-            if !members.iter().any(|member| is_pending(member, &change)) {
+            let pending = members.iter().filter(|it| is_pending(it, &change));
+            let pending = BTreeSet::from_iter(pending.map(|member| member.id));
+            if pending.is_empty() {
                 return Ok::<_, Problem>(());
+            }
+            // A member that has just restarted may have missed the change. Repeating it is harmless.
+            if !pending.is_disjoint(&unreached) {
+                unreached = unreached_among(&query_keyrings(api, Some(change.clone())).await?);
             }
         }
     };
@@ -110,6 +120,11 @@ async fn apply_key_change(api: &Api, change: KeyChange) -> Result<Response, Prob
 
     let response = build_response(api, members, Some(&change));
     Ok(ok_response(json(&response)))
+}
+
+fn unreached_among(members: &[MemberKeys]) -> BTreeSet<NodeId> {
+    let unreached = members.iter().filter(|member| member.state.is_err());
+    unreached.map(|member| member.id).collect()
 }
 
 /// Returns true if the member responds, but has neither applied the change nor reported a problem.
