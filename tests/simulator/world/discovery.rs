@@ -146,7 +146,8 @@ impl Simulation {
 
     /// Writes the peer cache, which the host's next start reads.
     pub(crate) fn save_peers(&mut self, host: HostIndex) {
-        let (mut membership, me) = (self.gossip(host).membership(), self.id(host));
+        let me = self.id(host);
+        let mut membership = self.gossip(host).membership();
         let mut trusted = Vec::new();
         if let Some(machine) = self.machine_mut(host) {
             membership = machine.membership().clone();

@@ -235,7 +235,7 @@ fn requests_of_other_versions_get_the_documented_response() {
         "the sender is not authenticated"
     );
 
-    // The last release sends this unsigned bootstrap message, and refuses whoever acknowledges it.
+    // The last release sends this unsigned bootstrap message, and refuses a peer that acknowledges it.
     let unsigned = request(b"\x82\x02\x82\x50protocol probe 1\x40");
     assert_eq!(ask(agent(NO_ENCRYPTION), &unsigned), None);
 }

@@ -30,7 +30,7 @@ const STEADY_TIME: Duration = Duration::from_secs(10);
 /// A rule that is reverted through the inputs or the results of the shipped code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CloudMutant {
-    /// A client keeps its cluster for good.
+    /// A client never leaves its cluster.
     NeverFollows,
     /// An agent whose provider fails gives no answer while it ignores any member.
     WaitsForIgnoredHost,
