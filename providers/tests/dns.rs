@@ -45,6 +45,15 @@ fn seeds(addrs: &[&str], ttl: u64, warnings: &[&str]) -> Seeds {
     }
 }
 
+/// Returns seeds that include the two addresses of n1, which is one host.
+fn with_n1(port: u16, seeds: Seeds) -> Seeds {
+    let addrs = [format!("10.0.0.1:{port}"), format!("[fd00::1]:{port}")];
+    Seeds {
+        same_host: vec![addrs.iter().map(|addr| addr.parse().unwrap()).collect()],
+        ..seeds
+    }
+}
+
 /// Returns the seeds of a poll in which a query for IPv6 addresses has failed.
 fn without_ipv6(seeds: Seeds) -> Seeds {
     Seeds {
@@ -89,7 +98,8 @@ async fn resolves_srv_records() {
     ] {
         let found = discover_once(&knot.spec(name)).await;
 
-        assert_eq!(found, Ok(seeds(&addrs, N1_TTL, NO_WARNINGS)), "{name}");
+        let expected = with_n1(7001, seeds(&addrs, N1_TTL, NO_WARNINGS));
+        assert_eq!(found, Ok(expected), "{name}");
     }
 }
 
@@ -102,7 +112,7 @@ async fn resolves_srv_target_that_is_an_alias() {
     let target = seeds(&["10.0.0.1:7001", "[fd00::1]:7001"], N1_TTL, NO_WARNINGS);
     assert_eq!(
         discover_once(&knot.spec("_target._udp.svc.test")).await,
-        Ok(target),
+        Ok(with_n1(7001, target)),
         "an alias for the target"
     );
 }
@@ -154,7 +164,7 @@ async fn unresolvable_srv_target_is_a_warning_unless_it_is_the_only_one() {
     // The target with SERVFAIL may well have an address.
     let part = Seeds {
         coverage: Coverage::Unresolved,
-        ..part
+        ..with_n1(7001, part)
     };
     assert_eq!(
         discover_once(&knot.spec("_part._udp.svc.test")).await,
@@ -232,14 +242,9 @@ async fn resolves_a_and_aaaa_records() {
         async move { discover_once(&spec).await }
     };
 
-    assert_eq!(
-        resolve("n1.svc.test", "").await,
-        Ok(seeds(
-            &["10.0.0.1:7946", "[fd00::1]:7946"],
-            N1_TTL,
-            NO_WARNINGS
-        ))
-    );
+    let addrs = ["10.0.0.1:7946", "[fd00::1]:7946"];
+    let n1 = with_n1(7946, seeds(&addrs, N1_TTL, NO_WARNINGS));
+    assert_eq!(resolve("n1.svc.test", "").await, Ok(n1.clone()));
     assert_eq!(
         resolve("n2.svc.test", "port=1").await,
         Ok(seeds(&["10.0.0.2:1"], ZONE_TTL, NO_WARNINGS))
@@ -248,14 +253,7 @@ async fn resolves_a_and_aaaa_records() {
         resolve("n3.svc.test", "").await,
         Ok(seeds(&["[fd00::3]:7946"], ZONE_TTL, NO_WARNINGS))
     );
-    assert_eq!(
-        resolve("alias.svc.test", "").await,
-        Ok(seeds(
-            &["10.0.0.1:7946", "[fd00::1]:7946"],
-            N1_TTL,
-            NO_WARNINGS
-        ))
-    );
+    assert_eq!(resolve("alias.svc.test", "").await, Ok(n1));
 
     assert_eq!(
         resolve("txt.svc.test", "").await,
@@ -282,7 +280,7 @@ async fn zone_change_appears_on_next_poll() {
     // At first, the service's only target is n1, which has two addresses. The host n2 has 10.0.0.2.
     let ttl = 5;
     let only_n1 = seeds(&["10.0.0.1:7001", "[fd00::1]:7001"], ttl, NO_WARNINGS);
-    assert_eq!(provider.discover().await, Ok(only_n1));
+    assert_eq!(provider.discover().await, Ok(with_n1(7001, only_n1)));
 
     knot.update("add _live._udp.svc.test. 5 SRV 0 0 7002 n2.svc.test.");
     let n1_and_n2 = seeds(
@@ -290,7 +288,7 @@ async fn zone_change_appears_on_next_poll() {
         ttl,
         NO_WARNINGS,
     );
-    assert_eq!(provider.discover().await, Ok(n1_and_n2));
+    assert_eq!(provider.discover().await, Ok(with_n1(7001, n1_and_n2)));
 
     knot.update("delete _live._udp.svc.test. SRV 0 0 7001 n1.svc.test.");
     assert_eq!(
