@@ -840,6 +840,12 @@ impl Bootstrap {
             || self.inputs.fault().is_some()
     }
 
+    /// Returns true if this agent is an initial member of any cluster that it knows.
+    pub(crate) fn is_founder(&self) -> bool {
+        let mut configs = self.paxos.replicated_state().initial_configs.values();
+        configs.any(|config| config.founder(self.paxos.me()).is_some())
+    }
+
     /// Forgets every cluster. The caller checks that this agent has no vote, and no other [stake](Self::has_stake).
     pub(crate) fn forget_clusters(&mut self, now: Instant) {
         self.paxos.forget_clusters();

@@ -868,7 +868,7 @@ impl Succession {
         }
     }
 
-    fn is_voter(&self) -> bool {
+    pub(crate) fn is_voter(&self) -> bool {
         self.consensus()
             .is_some_and(|consensus| consensus.list().voters.contains(&self.me))
     }

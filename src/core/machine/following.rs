@@ -5,13 +5,14 @@
 //! 1. It takes no state of another cluster, and no agent with a cluster takes its state.
 //! 2. It exchanges members with a seed of another cluster, if no live member holds on to the old one. Its neighbours
 //!    come along, so that the services among them stay offered.
-//! 3. It forgets its cluster once a trusted member announces another, and then learns that one like a new agent.
+//! 3. It forgets its cluster once a trusted member announces another, and then learns that one like a new agent. It does
+//!    the same if it has learned both before it missed its voters.
 
 use std::{collections::BTreeSet, time::Instant};
 
 use super::Machine;
 use crate::{
-    bootstrap::{Body, Cluster, ClusterId},
+    bootstrap::{Body, Cluster, ClusterId, Decision},
     gossip::Affiliation,
     membership::{
         Member, ReservedTag,
@@ -25,20 +26,43 @@ use crate::{
 impl Machine {
     /// Forgets this agent's cluster if it is adrift among the members of another.
     pub(super) fn follow_other_cluster(&mut self, now: Instant) {
-        let Some(own) = self.outlived_cluster().map(|cluster| cluster.id) else {
-            return;
-        };
-        let known = self.bootstrap.named_clusters();
-        let Some(next) = self.inhabited_clusters().find(|id| !known.contains(id)) else {
+        let Some(next) = self.cluster_to_follow() else {
             return;
         };
 
         tracing::info!(
-            was = %own, now = %next,
+            cluster = %next,
             "no voter of this agent's cluster is left, so it joins the cluster of its seeds"
         );
         self.bootstrap().forget_clusters(now);
         self.gossip.adopt_cluster(next, now);
+    }
+
+    fn cluster_to_follow(&self) -> Option<ClusterId> {
+        if self.outlived_cluster().is_some() {
+            let known = self.bootstrap.named_clusters();
+            return self.inhabited_clusters().find(|id| !known.contains(id));
+        }
+
+        let is_bystander_of_conflict = matches!(self.bootstrap.decision(), Decision::Conflict(_))
+            && self.bootstrap.cluster().is_none()
+            && !self.has_stake()
+            && !self.voters.succession.is_voter()
+            && !self.bootstrap.is_founder();
+        if !is_bystander_of_conflict {
+            return None;
+        }
+
+        // A member with the same state knows both clusters too, and would only send them again.
+        let state = self.bootstrap.replicated_state();
+        let is_shared = self
+            .inhabitants()
+            .any(|(member, _)| member.bootstrap.replicated_state == state);
+        let inhabited = BTreeSet::from_iter(self.inhabited_clusters());
+        if inhabited.len() > 1 || is_shared || self.awaits_seed() {
+            return None;
+        }
+        inhabited.first().copied()
     }
 
     /// Returns false for a peer's state that would carry a cluster to those who have left it behind, or never had it.
@@ -104,17 +128,18 @@ impl Machine {
             && (self.gossip.has_foreign_seed() || self.membership.active().nth(1).is_some())
     }
 
-    /// Returns this agent's cluster if the agent has no vote, driver or data in it.
-    fn cluster_without_stake(&self) -> Option<&Cluster> {
-        let cluster = self.bootstrap_status.cluster.as_ref()?;
+    /// Returns true if a driver or anything but a vote ties this agent to its cluster.
+    fn has_stake(&self) -> bool {
         let has_driver = self.voters.succession.intent.participation == Participation::Driver;
-        let has_vote = cluster.has_voter(self.gossip.me().id);
-        (!has_driver && !has_vote && !self.bootstrap.has_stake()).then_some(cluster)
+        has_driver || self.bootstrap.has_stake()
     }
 
     /// Returns this agent's cluster while the agent is adrift.
     fn outlived_cluster(&self) -> Option<&Cluster> {
-        let cluster = self.cluster_without_stake()?;
+        let cluster = self.bootstrap_status.cluster.as_ref()?;
+        if cluster.has_voter(self.gossip.me().id) || self.has_stake() {
+            return None;
+        }
 
         // A voter may have moved on, as after an override.
         let is_present = |voter: &Member| {
@@ -128,6 +153,18 @@ impl Machine {
     }
 
     fn drift(&self) -> Drift {
+        // A list that can change may name the voters again, unless it names those who have replaced them.
+        let is_settled =
+            self.seeds.discovery.has_only_fixed_lists() || self.gossip.has_foreign_seed();
+        if is_settled && !self.awaits_seed() {
+            Drift::Free
+        } else {
+            Drift::AwaitsSeed
+        }
+    }
+
+    /// Returns true if a voter of this agent's cluster may yet answer at a seed.
+    fn awaits_seed(&self) -> bool {
         let discovery = &self.seeds.discovery;
         let members = self.membership.members.values();
         let known = BTreeSet::from_iter(members.map(|member| member.addr));
@@ -146,17 +183,7 @@ impl Machine {
             !discovery.addresses_of(seed).any(has_answer)
                 && (discovery.is_fixed(seed) || discovery.addresses_of(seed).any(had_member))
         };
-        // A list that can change may name the voters again, unless it names those who have replaced them.
-        let is_settled = discovery.has_only_fixed_lists() || self.gossip.has_foreign_seed();
-
-        if is_settled
-            && !discovery.has_unheard_provider()
-            && !discovery.seeds().keys().copied().any(is_awaited)
-        {
-            Drift::Free
-        } else {
-            Drift::AwaitsSeed
-        }
+        discovery.has_unheard_provider() || discovery.seeds().keys().copied().any(is_awaited)
     }
 
     /// Returns true if every live member would accept the cluster of this agent's seeds.
@@ -185,11 +212,15 @@ impl Machine {
         })
     }
 
-    /// Returns the cluster of each trusted, live member that is not adrift.
     fn inhabited_clusters(&self) -> impl Iterator<Item = ClusterId> {
+        self.inhabitants().map(|(_, cluster)| cluster)
+    }
+
+    /// Returns each trusted, live member that has a cluster and is not adrift, with that cluster.
+    fn inhabitants(&self) -> impl Iterator<Item = (&Member, ClusterId)> {
         self.membership
             .active()
             .filter(|member| standing::is_trusted(member) && Drift::of(member).is_none())
-            .filter_map(|member| member.bootstrap.cluster_id)
+            .filter_map(|member| Some((member, member.bootstrap.cluster_id?)))
     }
 }

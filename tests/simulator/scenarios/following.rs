@@ -60,6 +60,34 @@ fn clients_follow_their_seeds_and_do_not_bridge_when_the_old_voters_return() {
     }
 }
 
+/// A lone client is slow to miss its voters. The new hosts do not trust it, and may form their cluster before it does.
+#[test]
+fn client_that_knows_both_clusters_forgets_the_one_without_voters() {
+    let client = CLIENTS[2];
+    let mut conflicts = 0;
+
+    for delay in (0..10).map(Duration::from_secs) {
+        let mut world = cluster_with_clients(true);
+        let new = world.add_servers(3, 3);
+        list(&mut world, &new, &new);
+        for host in 0..client {
+            world.pause(host);
+        }
+        world.run_for(delay);
+        world.start_all(&new);
+
+        // The conflict stands while a seed may still bring an old voter back.
+        set_seeds(&mut world, &[client], &[&OLD[..], &new].concat());
+        world.run_for(MINUTE);
+        conflicts += usize::from(world.decision_name(client) == "conflict");
+
+        set_seeds(&mut world, &[client], &new);
+        world.run_for(MINUTE);
+        assert_belong_to(&world, &[client, new[1], new[2]], new[0]);
+    }
+    assert!(conflicts > 0);
+}
+
 #[test]
 fn client_stays_while_it_reaches_a_voter() {
     let mut world = cluster_with_clients(false);
