@@ -27,6 +27,8 @@ pub mod problem_code;
 pub mod quorum;
 pub mod release;
 pub mod roster;
+#[expect(missing_docs, reason = "internal; some names need no comment")]
+pub mod seats;
 pub mod server_version;
 #[expect(missing_docs, reason = "internal; some names need no comment")]
 pub mod shared_state;
@@ -34,8 +36,6 @@ pub mod signing;
 #[cfg(test)]
 mod state_search;
 pub mod string_enum;
-#[expect(missing_docs, reason = "internal; some names need no comment")]
-pub mod succession;
 pub mod suggestion;
 pub mod trust;
 #[expect(missing_docs, reason = "internal; some names need no comment")]

@@ -47,7 +47,7 @@ pub use self::{
 use crate::{
     bootstrap::{
         self, Attestation, Author, Bootstrap, Certificate, Cluster, Decision, ForgetRefused,
-        LastNodeGeneration, NodeRecord, Outgoing, Reason, Server, ServerId, ServerReport, Status,
+        LastNodeGeneration, NodeRecord, Outgoing, Server, ServerId, ServerReport, Status,
         UntrustedRecord,
     },
     counters::Counters,
@@ -59,7 +59,7 @@ use crate::{
     node::NodeId,
     quorum::Quorum,
     roster::Roster,
-    succession::{
+    seats::{
         Intent, InventoryRequest, Participation, Succession, SuccessionMessage, SuccessionRecord,
         SuccessionRequest,
     },
@@ -781,8 +781,8 @@ impl Machine {
     }
 
     /// Asks the voters to let this host take its server out of service, or withdraws that. The roster has their answer.
-    pub fn set_going(&mut self, going: Option<crate::succession::Going>) {
-        self.change_intent(|intent| intent.going = going);
+    pub fn set_planned_stop(&mut self, planned_stop: Option<crate::seats::PlannedStop>) {
+        self.change_intent(|intent| intent.planned_stop = planned_stop);
     }
 
     /// Has every checked copy pass its checks again, after `at`. The roster has the answers.
@@ -833,18 +833,6 @@ impl Machine {
         self.voters.succession.inventory_request()
     }
 
-    /// Returns the record that must be stored before the succession can go on.
-    pub fn poll_succession_save(&self) -> Option<SuccessionRecord> {
-        self.voters.succession.poll_save()
-    }
-
-    /// Confirms that `record` is on disk, and releases the messages that were waiting for it.
-    pub fn succession_saved(&mut self, record: SuccessionRecord, now: Instant) {
-        self.voters.succession.saved(record, now);
-        self.refresh_tracker.mark_outdated();
-        self.finish_input(now);
-    }
-
     /// Adds `base` to the indexes of the membership, the quorum and the bootstrap status.
     pub fn offset_indexes(&mut self, base: u64) {
         self.gossip.offset_index(base);
@@ -881,42 +869,6 @@ impl Machine {
     /// Returns the counters accumulated since startup.
     pub fn counters(&self) -> Counters {
         self.gossip.counters()
-    }
-
-    /// Records why the persistent state is unusable. From then on, this node neither votes in bootstrap nor saves
-    /// state. [`Bootstrap::handle_fault`] lists the reasons.
-    pub fn handle_fault(&mut self, fault: Reason, now: Instant) {
-        self.refresh_tracker.mark_outdated();
-        self.bootstrap.handle_fault(fault, now);
-        self.finish_input(now);
-    }
-
-    /// Records that writing a [`Save`] failed. This node does not vote in bootstrap until the write succeeds. The
-    /// caller must keep the value, retry, and eventually pass it to [`Self::saved`].
-    pub fn save_failed(&mut self, why: String, now: Instant) {
-        self.refresh_tracker.mark_outdated();
-        self.bootstrap.save_failed(why, now);
-        self.finish_input(now);
-    }
-
-    /// Records that the epoch with which the machine was created is not on disk after all.
-    pub fn note_unsaved_epoch(&mut self) {
-        self.epoch_state.begin(self.gossip.me().epoch());
-    }
-
-    /// Returns true if this node's new epoch (start timestamp) must be written to disk before anything else is sent.
-    pub fn awaits_save(&self) -> bool {
-        self.epoch_state.is_unsaved() && self.bootstrap.fault().is_none()
-    }
-
-    /// Returns the reason that the persistent state is unusable, if any.
-    pub fn fault(&self) -> Option<&Reason> {
-        self.bootstrap.fault()
-    }
-
-    /// Returns true if this node's current bootstrap state has been written to disk.
-    pub fn is_durable(&self) -> bool {
-        self.bootstrap.is_durable()
     }
 
     /// Returns the recovery request to store before the next record; see [`Bootstrap::pending_recovery`].
@@ -963,26 +915,6 @@ impl Machine {
     /// last voter list included that one.
     pub fn dropped_by_recovery(&self) -> Option<(NodeId, bool)> {
         self.bootstrap.dropped_by_recovery()
-    }
-
-    /// Returns the next record to persist. If [`Self::awaits_save`] is true, it must be written before anything else is
-    /// sent. Other output that depends on the record is held back until [`Self::saved`] is called.
-    pub fn poll_save(&mut self) -> Option<Save> {
-        let record = match self.bootstrap.poll_save() {
-            Some(changed) => changed,
-            // Only the epoch is new, but the file is written as a whole.
-            None if self.awaits_save() => self.bootstrap.repeat_save(),
-            None => return None,
-        };
-        Some(self.epoch_state.save(record))
-    }
-
-    /// Confirms that the persistent state has been written to disk, and releases the output that was waiting for it.
-    pub fn saved(&mut self, save: Save, now: Instant) {
-        let record = self.epoch_state.mark_saved(save);
-        self.refresh_tracker.mark_outdated();
-        self.bootstrap.saved(record, now);
-        self.finish_input(now);
     }
 
     /// Replaces the gossip keyring. Given an error, keeps the current keys and reports that error in the key status.

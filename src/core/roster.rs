@@ -10,7 +10,7 @@ use crate::{
     membership::Membership,
     mode::VoterSource,
     node::{Endpoints, NodeId},
-    succession::{ListState, Succession, SuccessionView, VoterHosts},
+    seats::{ListState, Succession, SuccessionView, VoterHosts},
 };
 
 /// The voters, whose list that is, and what is known about their data and about changes to the list.

@@ -244,8 +244,7 @@ pub(crate) struct LoopChannels {
     /// True once the startup probe has passed, or if this node has run before.
     pub(crate) has_started_up: watch::Sender<bool>,
     /// An operator's latest request to change the voters of a cluster without a server.
-    pub(crate) succession_request:
-        watch::Sender<Option<chronik_core::succession::SuccessionRequest>>,
+    pub(crate) succession_request: watch::Sender<Option<chronik_core::seats::SuccessionRequest>>,
     /// The value of `--replace-failed`, from the start and from each reload; `None` for `never`.
     pub(crate) replace_after: watch::Sender<Option<Duration>>,
     /// True while `leave --for-good` or the termination hook asks the voters to let this host go.

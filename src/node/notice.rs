@@ -12,8 +12,8 @@ use std::{
 use chronik_core::{
     membership::{Member, MemberStatus, Membership},
     node::NodeId,
+    seats::Peer,
     string_enum::StringEnum,
-    succession::Peer,
     view::member_events::MemberChange,
 };
 use chronik_rules::planner::ChangeRecord;

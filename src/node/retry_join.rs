@@ -16,7 +16,7 @@ use chronik_core::{
     escape::shown,
     node::TagKey,
     poll_schedule::{Poll, PollIntervals, PollOutcome, PollSchedule, PollView},
-    succession::Departure,
+    seats::Departure,
 };
 use chronik_os::clock::now;
 use chronik_providers::{

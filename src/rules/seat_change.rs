@@ -9,7 +9,7 @@ use chronik_core::{
     membership::{Member, Membership},
     node::NodeId,
     quorum::Quorum,
-    succession,
+    seats,
     suggestion::Suggestion,
 };
 
@@ -96,10 +96,10 @@ impl SeatChange<'_> {
 
         // Unreachable hosts and possible clients come last, and otherwise this host first, because `false` sorts before
         // `true`. A waiting host is a live agent with the role `server` that is not a voter.
-        let waiting = succession::waiting_hosts(self.cluster, self.membership);
+        let waiting = seats::waiting_hosts(self.cluster, self.membership);
         let rank = |host: &&Member| {
             let is_unreachable = self.unreachable.contains(&host.id);
-            let may_be_client = !succession::seeks_vote(host);
+            let may_be_client = !seats::seeks_vote(host);
             (is_unreachable, may_be_client, host.id != self.me, host.id)
         };
         let Some(successor) = waiting.min_by_key(rank) else {

@@ -23,7 +23,7 @@ use std::{
 use chronik_core::{
     membership::{Membership, ReservedTag},
     node::{Epoch, NodeId},
-    succession::{Consequence, Departure, Host, VoterHosts},
+    seats::{Consequence, Departure, Host, VoterHosts},
 };
 
 /// Minimum interval between two requests to the cloud. EC2 takes a minute or so to terminate an instance.
@@ -371,7 +371,7 @@ fn is_checker(me: &CloudMember, down: &CloudMember, members: &[CloudMember]) -> 
 
 #[cfg(test)]
 mod tests {
-    use chronik_core::succession::digest;
+    use chronik_core::seats::digest;
 
     use super::*;
 

@@ -33,7 +33,7 @@ use chronik_core::{
     gossip::{DialError, Event, Gossip, Peer, Timing, Transmit},
     membership::Metadata,
     node::ClusterName,
-    succession::{Participation, SuccessionRecord},
+    seats::{Participation, SuccessionRecord},
     wire::Keyring,
 };
 use rand::{SeedableRng as _, rngs::StdRng};

@@ -20,7 +20,7 @@ use crate::{
         standing,
     },
     node::NodeId,
-    succession::Participation,
+    seats::Participation,
 };
 
 impl Machine {

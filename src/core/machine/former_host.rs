@@ -6,7 +6,7 @@ use crate::{
     bootstrap::{Attestation, Bootstrap},
     membership::{Member, Membership, ReservedTag},
     node::NodeId,
-    succession::{Consequence, Departure, VoterHosts},
+    seats::{Consequence, Departure, VoterHosts},
 };
 
 /// What is known about the host of a voter whose data is now on this one.

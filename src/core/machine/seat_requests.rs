@@ -5,7 +5,7 @@ use std::time::Instant;
 use super::{Machine, voter_succession::surroundings};
 use crate::{
     bootstrap::DataLoss,
-    succession::{Asker, CreatorRefused, NoPeers, Peers, RecordAs, SeatReport, SeatsVersion},
+    seats::{Asker, CreatorRefused, NoPeers, Peers, RecordAs, SeatReport, SeatsVersion},
 };
 
 impl Machine {

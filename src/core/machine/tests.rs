@@ -451,7 +451,11 @@ fn machine_with_heartbeats_from(report: &ServerReport, now: Instant) -> Machine 
 }
 
 fn wait_reasons(decision: &Decision) -> Vec<&'static str> {
-    decision.reasons().iter().map(Reason::code).collect()
+    decision
+        .reasons()
+        .iter()
+        .map(bootstrap::Reason::code)
+        .collect()
 }
 
 #[test]

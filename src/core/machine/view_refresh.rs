@@ -25,7 +25,7 @@ use crate::{
     node::{Endpoints, NodeId, Role, Tags},
     quorum::Quorum,
     roster::Roster,
-    succession::{Inventory, RenewalRefused, SuccessionMessage},
+    seats::{Inventory, RenewalRefused, SuccessionMessage},
 };
 
 /// Maximum number of servers that an agent pings at once because it must be in direct contact with them to bootstrap.
@@ -327,7 +327,7 @@ impl Machine {
     }
 
     /// Returns true if this node has a vote that a waiting host can take. After [`Self::begin_handover`], the leave should
-    /// wait for as long as this holds, up to [`crate::succession::HANDOVER_TIMEOUT`].
+    /// wait for as long as this holds, up to [`crate::seats::HANDOVER_TIMEOUT`].
     pub fn can_hand_over(&self) -> bool {
         let view = surroundings!(self).view(&self.voters.succession);
         view.is_some_and(|view| self.voters.succession.can_hand_over(&view))

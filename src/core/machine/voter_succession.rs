@@ -6,7 +6,7 @@ use crate::{
     discovery::Discovery,
     membership::Membership,
     roster,
-    succession::{NoPeers, Participation, Succession, SuccessionView},
+    seats::{NoPeers, Participation, Succession, SuccessionView},
 };
 
 /// Borrows the [`Surroundings`] field by field. Unlike a method, this leaves the succession free to be changed.

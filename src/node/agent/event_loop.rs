@@ -8,13 +8,13 @@
 //! If the loop stalls, a watchdog thread exits the process, which releases the state directory's lock.
 
 mod announcements;
-mod going;
 mod input_handlers;
 mod leave;
 pub(super) mod membership_rpc;
 mod peers;
 pub(super) mod pending_replies;
 mod per_source_cpu_limit;
+mod planned_stop;
 mod tcp;
 mod timerfd;
 mod udp;
@@ -402,7 +402,7 @@ impl EventLoop {
 
         // This passes events between gossip and bootstrap, queues their messages, and refreshes the cached views.
         self.machine.finish_input(now);
-        going::share_latest_recheck(&self.machine, &self.sources.channels);
+        planned_stop::share_latest_recheck(&self.machine, &self.sources.channels);
         self.leave_after_handover(now);
     }
 
@@ -504,7 +504,7 @@ impl EventLoop {
         }
         // A leaving node keeps the mark of its seat.
         if self.leaving.deadline.is_none() {
-            going::pass_requests(&mut self.machine, &self.sources.channels, now);
+            planned_stop::pass_requests(&mut self.machine, &self.sources.channels, now);
         }
 
         while now.elapsed() < INPUT_TIME_PER_ITERATION

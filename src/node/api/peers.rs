@@ -2,7 +2,7 @@
 
 use std::{net::IpAddr, num::NonZeroU16};
 
-use chronik_core::{bootstrap::ClusterId, succession};
+use chronik_core::{bootstrap::ClusterId, seats};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -75,7 +75,7 @@ pub(crate) struct Peer {
 }
 
 impl Peer {
-    pub(crate) fn of(peer: &succession::Peer) -> Self {
+    pub(crate) fn of(peer: &seats::Peer) -> Self {
         Self {
             seat: peer.seat,
             ordinal: peer.ordinal,
@@ -85,9 +85,9 @@ impl Peer {
                 IpAddr::V6(ip) => format!("[{ip}]"),
             },
             status: match peer.status {
-                succession::PeerStatus::Alive => PeerStatus::Alive,
-                succession::PeerStatus::Down => PeerStatus::Down,
-                succession::PeerStatus::Gone => PeerStatus::Gone,
+                seats::PeerStatus::Alive => PeerStatus::Alive,
+                seats::PeerStatus::Down => PeerStatus::Down,
+                seats::PeerStatus::Gone => PeerStatus::Gone,
             },
             has_data: peer.has_data,
         }

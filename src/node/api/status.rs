@@ -6,7 +6,7 @@ use chronik_core::{
     membership::MemberStatus,
     mode::VoterSource,
     node::{ClusterName, NodeId},
-    succession::{Copies, Holder},
+    seats::{Copies, Holder},
 };
 use chronik_rules::status::Code;
 pub use chronik_rules::status::Health;

@@ -4,7 +4,7 @@ use std::future::pending;
 
 use chronik_core::{
     bootstrap::DataLoss,
-    succession::{
+    seats::{
         Asker, CreatorRefused, NoPeers, Peers, RecordAs, RenewalRefused, SeatReport, SeatsVersion,
     },
 };

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use chronik_core::succession::{MustStay, RECHECK_TIMEOUT};
+use chronik_core::seats::{MustStay, RECHECK_TIMEOUT};
 use chronik_os::clock::now;
 use tokio::time::timeout;
 

@@ -3,7 +3,7 @@
 
 use std::{io, panic::resume_unwind, path::Path, thread};
 
-use chronik_core::succession::{ListRecord, SuccessionRecord, VoterHosts};
+use chronik_core::seats::{ListRecord, SuccessionRecord, VoterHosts};
 use serde::{Deserialize, Serialize};
 
 use super::{

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, ffi::OsString, path::Path, process::Command};
 
 use chronik_core::node::Endpoints;
-use chronik_core::succession::DataIdentity;
+use chronik_core::seats::DataIdentity;
 use chronik_node::api::bootstrap::{
     AddressedVoter, BootstrapResponse, DecisionName, Founder, ReasonWithCause, ServerRequest,
 };

@@ -2,7 +2,7 @@
 
 use std::{ffi::OsString, mem, path::Path, process::Command, sync::Arc, time::Duration};
 
-use chronik_core::{server_version::MinorVersion, succession::DataIdentity};
+use chronik_core::{seats::DataIdentity, server_version::MinorVersion};
 use chronik_node::api::{
     server_disk::{DiskReport, DiskVerdict},
     server_launch::LaunchReport,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use chronik_core::succession::DataIdentity;
+use chronik_core::seats::DataIdentity;
 use chronik_servers::launch::{error::ExecError, template::SEAT_VARIABLES};
 use serde::Deserialize as _;
 use serde_json::Value;

@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeMap, path::Path};
 
-use chronik_core::{machine::FormerHost, succession::Departure};
+use chronik_core::{machine::FormerHost, seats::Departure};
 
 use super::{
     Check, Data, Disk, Facts, Instruction, ObstacleKind, Permission, decide,

@@ -6,7 +6,7 @@ use chronik_core::{
     bootstrap::{Cluster, Reason},
     membership::{Member, ReservedTag, held_back::HeldBack},
     problem_code::Code,
-    succession::{self, Obstacle, RenewalRefused},
+    seats::{self, Obstacle, RenewalRefused},
 };
 
 use super::{
@@ -33,7 +33,7 @@ pub fn concerns_only_servers(reason: &Reason) -> bool {
 /// Returns true if any agent runs with `--replace-voters`.
 pub(super) fn replaces_quickly(situation: &Situation<'_>) -> bool {
     let mut members = situation.facts.membership.members.values();
-    members.any(succession::replaces_voters)
+    members.any(seats::replaces_voters)
 }
 
 /// Returns how the missing `voter` is replaced. Without a quorum, [`lost_quorum`] has the advice.
@@ -60,7 +60,7 @@ pub(super) fn missing_voter_advice(
         );
         return vec![Advice::Text(text)];
     }
-    if !has_data && waiting.iter().any(|host| succession::replaces_voters(host)) {
+    if !has_data && waiting.iter().any(|host| seats::replaces_voters(host)) {
         let text = "a waiting host takes its place within seconds, unless maintenance mode is on";
         return vec![Advice::Text(text.to_owned())];
     }
@@ -111,9 +111,9 @@ pub(super) fn missing_voter_advice(
 fn with_enlistment(facts: &Facts<'_>, cluster: &Cluster, new_host: String) -> Vec<Advice> {
     let mut advice = vec![Advice::Text(new_host)];
 
-    let newest = succession::waiting_hosts(cluster, facts.membership).max_by_key(|host| host.epoch);
+    let newest = seats::waiting_hosts(cluster, facts.membership).max_by_key(|host| host.epoch);
     if let Some(host) = newest
-        && !succession::seeks_vote(host)
+        && !seats::seeks_vote(host)
     {
         advice.push(Advice::Text(format!(
             "if {} is that host, restart its agent with --bootstrap-expect {}",
@@ -125,8 +125,8 @@ fn with_enlistment(facts: &Facts<'_>, cluster: &Cluster, new_host: String) -> Ve
 
 /// Returns the hosts that wait for a seat, and can be reached.
 fn candidates<'a>(facts: &Facts<'a>, cluster: &'a Cluster) -> Vec<&'a Member> {
-    let mut hosts = Vec::from_iter(succession::waiting_hosts(cluster, facts.membership));
-    hosts.retain(|host| succession::seeks_vote(host));
+    let mut hosts = Vec::from_iter(seats::waiting_hosts(cluster, facts.membership));
+    hosts.retain(|host| seats::seeks_vote(host));
     hosts.retain(|host| !facts.contact.is_unreachable(host.id));
     hosts
 }
@@ -233,7 +233,7 @@ pub(super) fn vacancy(situation: &Situation<'_>) -> Option<Problem> {
 
 /// Returns a note if some hosts could start a new list of voters without asking others that may hold a vote.
 fn unlisted_hosts(situation: &Situation<'_>) -> Option<Problem> {
-    let unlisted = succession::unlisted_hosts(situation.facts.membership);
+    let unlisted = seats::unlisted_hosts(situation.facts.membership);
     if unlisted.is_empty() {
         return None;
     }
@@ -258,7 +258,7 @@ pub(super) fn lost_quorum(situation: &Situation<'_>) -> Problem {
     if hosts.len() < size {
         steps.push(format!("start new hosts until there are {size}"));
     }
-    if !hosts.iter().all(|host| succession::replaces_voters(host)) {
+    if !hosts.iter().all(|host| seats::replaces_voters(host)) {
         steps.push("run every agent with this release and --replace-voters".to_owned());
     }
     steps.extend(renewal_advice(situation));

@@ -13,7 +13,7 @@ use chronik_core::{
     membership::{Member, MemberStatus, Membership, Reach},
     node::{EndpointName, NodeId, Role},
     problem_code::Code,
-    succession,
+    seats,
     view::check_failures::FailureKind,
 };
 use schemars::JsonSchema;
@@ -138,13 +138,13 @@ fn waiting_hosts(facts: &Facts<'_>) -> BTreeSet<NodeId> {
     let has_seats = facts.cluster_of_agents().is_some();
     let wants_vote = |member: &&Member| {
         if has_seats {
-            succession::seeks_vote(member)
+            seats::seeks_vote(member)
         } else {
             member.bootstrap.attestation == Attestation::Empty
                 || role_without_vote(facts, member) == HostRole::Learner
         }
     };
-    succession::waiting_hosts(cluster, facts.membership)
+    seats::waiting_hosts(cluster, facts.membership)
         .filter(wants_vote)
         .map(|member| member.id)
         .filter(|id| !facts.contact.is_unreachable(*id))

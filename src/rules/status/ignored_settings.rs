@@ -1,6 +1,6 @@
 //! Points out the settings of this agent that have no effect on the voters.
 
-use chronik_core::{bootstrap::Cluster, problem_code::Code, succession};
+use chronik_core::{bootstrap::Cluster, problem_code::Code, seats};
 
 use super::{
     advice::{list, plural},
@@ -85,7 +85,7 @@ fn resizing_advice(
 fn replace_voters(situation: &Situation<'_>) -> Option<Problem> {
     let facts = situation.facts;
     let me = facts.membership.members.get(&facts.me)?;
-    if !succession::replaces_voters(me) || facts.cluster_of_agents().is_some() {
+    if !seats::replaces_voters(me) || facts.cluster_of_agents().is_some() {
         return None;
     }
 

@@ -2,7 +2,7 @@
 
 use chronik_core::{
     problem_code::Code,
-    succession::{DataProblem, ListState, RefusalKind},
+    seats::{DataProblem, ListState, RefusalKind},
 };
 
 use super::{advice::list, problem::Problem};

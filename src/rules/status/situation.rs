@@ -8,11 +8,11 @@ use chronik_core::{
     node::NodeId,
     problem_code::Code,
     quorum::QuorumStatus,
+    seats::Departure,
     shared_state::{
         TIMEOUT_GRACE,
         verdict::{Finding, NextStep},
     },
-    succession::Departure,
     view::Completeness,
 };
 

@@ -4,8 +4,8 @@ use chronik_core::{
     membership::{MemberStatus, datacenter},
     node::pod_ordinal,
     problem_code::Code,
+    seats::Departure,
     shared_state::verdict::Finding,
-    succession::Departure,
 };
 
 use super::{

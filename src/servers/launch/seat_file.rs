@@ -2,7 +2,7 @@
 
 use std::{fs, io, path::Path};
 
-use chronik_core::succession::DataIdentity;
+use chronik_core::seats::DataIdentity;
 use chronik_os::atomic_file;
 use serde::{Deserialize, Serialize};
 

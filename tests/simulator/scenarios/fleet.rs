@@ -5,7 +5,7 @@ use std::time::Duration;
 use chronik_core::{
     gossip::Backlog,
     membership::{MemberStatus, ReservedTag},
-    succession::Participation,
+    seats::Participation,
     wire::Keyring,
 };
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use chronik_core::{
     bootstrap::ClusterId,
     node::Role,
-    succession::{Participation, RenewalRefused},
+    seats::{Participation, RenewalRefused},
 };
 
 use crate::world::{HostIndex, Simulation, servers::SimBootstrapSettings};

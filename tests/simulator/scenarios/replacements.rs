@@ -5,7 +5,7 @@ use std::time::Duration;
 use chronik_core::{
     bootstrap::{Author, DirectiveScope, EstablishedReport, VoterRef},
     node::Role,
-    succession::Participation,
+    seats::Participation,
     wire::{Key, Keyring},
 };
 

@@ -20,7 +20,7 @@ use std::{collections::BTreeSet, time::Duration};
 use chronik_core::{
     bootstrap::{EstablishedReport, VoterRef},
     node::NodeId,
-    succession::Participation,
+    seats::Participation,
     wire::{Key, Keyring},
 };
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};

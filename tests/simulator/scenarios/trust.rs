@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use chronik_core::{
     membership::standing::Standing,
     node::{Endpoints, Role, Tags},
-    succession::Participation,
+    seats::Participation,
 };
 
 use crate::world::{HostIndex, Simulation, discovery::PollMutant, servers::SimBootstrapSettings};

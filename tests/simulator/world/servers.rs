@@ -17,7 +17,7 @@ use chronik_core::{
     machine::Machine,
     node::Role,
     quorum::Quorum,
-    succession::Participation,
+    seats::Participation,
     trust::TrustSettings,
 };
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};

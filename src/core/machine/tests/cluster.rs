@@ -5,8 +5,9 @@ use std::{collections::BTreeMap, fmt::Display};
 use super::*;
 use crate::{
     bootstrap::DataLoss,
-    succession::{
-        Asker, DataIdentity, Going, NoPeers, PeerStatus, Peers, RecordAs, SeatReport, SeatsVersion,
+    seats::{
+        Asker, DataIdentity, NoPeers, PeerStatus, Peers, PlannedStop, RecordAs, SeatReport,
+        SeatsVersion,
     },
 };
 
@@ -131,9 +132,9 @@ impl Agents {
         self.note(format!("{agent} is to create, loss {loss:?}: {result}"));
     }
 
-    pub(super) fn set_going(&mut self, agent: u8, going: Option<Going>) {
-        self.machine(agent).set_going(going);
-        self.settle(format!("{agent} goes {going:?}"));
+    pub(super) fn set_planned_stop(&mut self, agent: u8, planned_stop: Option<PlannedStop>) {
+        self.machine(agent).set_planned_stop(planned_stop);
+        self.settle(format!("{agent} goes {planned_stop:?}"));
     }
 
     pub(super) fn hand_over(&mut self, agent: u8) {
@@ -488,7 +489,7 @@ fn describe_roster(roster: &Roster) -> Vec<String> {
         format!("{} #{}{data}{status}", peer.name, peer.ordinal)
     });
     let holders = || list.copies.holders.iter();
-    let marks = holders().filter_map(|it| Some(format!("{} {:?}", it.name, it.going?)));
+    let marks = holders().filter_map(|it| Some(format!("{} {:?}", it.name, it.planned_stop?)));
     let faults = holders().filter_map(|it| Some(it.fault()?.to_string()));
     let flags = [
         (list.lacks_majority, "lacks a majority"),
@@ -512,7 +513,7 @@ fn describe_roster(roster: &Roster) -> Vec<String> {
         fact("gone", list.gone.iter().map(debug)),
         fact("heirs", list.awaited_heirs.iter().map(debug)),
         fact("marks", marks),
-        fact("may go", list.going.iter().map(debug)),
+        fact("may go", list.planned_stop.iter().map(debug)),
     ]
 }
 

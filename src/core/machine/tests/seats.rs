@@ -6,7 +6,7 @@
 use super::cluster::{Agents, Data};
 use crate::{
     bootstrap::{BallotTiming, DataLoss},
-    succession::{Asker, Going, Participation},
+    seats::{Asker, Participation, PlannedStop},
 };
 
 #[test]
@@ -380,7 +380,7 @@ fn wrong_directory_counts_only_for_a_voter() {
     agents.start(&[4]);
     agents.refuse_directory(4);
     agents.refuse_directory(2);
-    agents.set_going(1, Some(Going::Temporarily));
+    agents.set_planned_stop(1, Some(PlannedStop::Temporary));
     agents.report(2, Data::Of(2));
     agents.wait();
 
@@ -391,14 +391,14 @@ fn wrong_directory_counts_only_for_a_voter() {
 fn hosts_take_turns() {
     let mut agents = with_three_copies();
 
-    agents.set_going(1, Some(Going::Temporarily));
-    agents.set_going(2, Some(Going::Temporarily));
-    agents.set_going(1, None);
+    agents.set_planned_stop(1, Some(PlannedStop::Temporary));
+    agents.set_planned_stop(2, Some(PlannedStop::Temporary));
+    agents.set_planned_stop(1, None);
     agents.stop(&[2]);
     agents.start(&[2]);
-    agents.set_going(3, Some(Going::Permanently));
+    agents.set_planned_stop(3, Some(PlannedStop::Permanent));
     agents.start(&[4]);
-    agents.set_going(1, Some(Going::Permanently));
+    agents.set_planned_stop(1, Some(PlannedStop::Permanent));
     agents.stop(&[3]);
     agents.report(4, Data::Empty);
     agents.report(4, Data::Of(4));
@@ -411,12 +411,12 @@ fn last_copy_stays() {
     let mut agents = with_creator();
 
     agents.report(1, Data::Starting(1));
-    agents.set_going(1, Some(Going::Temporarily));
-    agents.set_going(1, None);
+    agents.set_planned_stop(1, Some(PlannedStop::Temporary));
+    agents.set_planned_stop(1, None);
     agents.start(&[4]);
     agents.stop(&[1]);
-    agents.set_going(4, Some(Going::Permanently));
-    agents.set_going(2, Some(Going::Temporarily));
+    agents.set_planned_stop(4, Some(PlannedStop::Permanent));
+    agents.set_planned_stop(2, Some(PlannedStop::Temporary));
 
     assert_transcript(&agents, "last_copy_stays");
 }
@@ -435,7 +435,7 @@ fn smaller_size_removes_a_retired_voter_before_an_empty_one() {
     agents.report(2, Data::Of(2));
     agents.report(3, Data::Of(3));
     agents.report(4, Data::Of(4));
-    agents.set_going(2, Some(Going::Permanently));
+    agents.set_planned_stop(2, Some(PlannedStop::Permanent));
     agents.stop(&[2]);
     agents.report(4, Data::Empty);
     agents.expect = 3;

@@ -3,7 +3,7 @@
 use super::{cluster::Agents, id};
 use crate::{
     membership::ReservedTag,
-    succession::{Departure, Participation},
+    seats::{Departure, Participation},
 };
 
 const INSTANCE_OF_3: &str = "aws:i-3";

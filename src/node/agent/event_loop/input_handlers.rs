@@ -10,7 +10,7 @@ use chronik_core::{
     gossip::Event,
     membership::former_id,
     node::{NodeId, PersonName},
-    succession::HANDOVER_TIMEOUT,
+    seats::HANDOVER_TIMEOUT,
 };
 use chronik_servers::PolledServerStatus;
 use tokio::sync::oneshot;

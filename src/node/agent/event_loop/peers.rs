@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use chronik_core::{machine::Machine, succession::Asker};
+use chronik_core::{machine::Machine, seats::Asker};
 
 use super::pending_replies::PendingReplies;
 use crate::handle::{HandleError, peers_link::PeersRequest};

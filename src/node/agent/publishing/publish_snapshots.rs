@@ -269,7 +269,7 @@ impl Publisher {
         let list = &machine.roster().list;
         self.latest.founding.index != machine.bootstrap_status().index
             || self.latest.quorum.index != machine.quorum().index
-            || published.going != list.going
+            || published.planned_stop != list.planned_stop
             || published.rechecked != list.rechecked
             || self.latest.roster.hosts != machine.roster().hosts
     }

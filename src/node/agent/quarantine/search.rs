@@ -10,7 +10,7 @@ use chronik_core::{
     bootstrap::{BootstrapRecipient, NodeRecord},
     gossip::{MemberQuery, Peer, QueryAnswer, RemoteMembers},
     node::NodeId,
-    succession::announced_voters,
+    seats::announced_voters,
 };
 use chronik_os::clock::now;
 use futures_util::future::join_all;

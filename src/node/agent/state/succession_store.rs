@@ -8,7 +8,7 @@ use std::{
 
 use chronik_core::{
     machine::Machine,
-    succession::{Participation, SuccessionRecord},
+    seats::{Participation, SuccessionRecord},
 };
 use tokio::task::JoinSet;
 

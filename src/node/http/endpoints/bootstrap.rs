@@ -15,7 +15,7 @@ use chronik_core::{
     membership::ReservedTag,
     mode::ServerSigns,
     node::check_endpoint,
-    succession,
+    seats,
 };
 use chronik_servers::PolledServerStatus;
 
@@ -310,7 +310,7 @@ fn current_decision_response(api: &Api) -> Response {
 /// Returns true if this agent takes part in keeping the list of voters.
 fn keeps_voters(snapshot: &Snapshot) -> bool {
     snapshot.myself().is_some_and(|me| {
-        succession::replaces_voters(me) || ReservedTag::Succession.of(&me.tags).is_some()
+        seats::replaces_voters(me) || ReservedTag::Succession.of(&me.tags).is_some()
     })
 }
 

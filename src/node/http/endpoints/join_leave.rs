@@ -12,7 +12,7 @@ use chronik_core::{
     bootstrap::ForgetRefused,
     mode::VoterSource,
     node::NodeId,
-    succession::{Going, MustStay, RECHECK_TIMEOUT},
+    seats::{MustStay, PlannedStop, RECHECK_TIMEOUT},
 };
 use chronik_rules::survivors;
 use tokio::time::timeout;
@@ -78,9 +78,9 @@ pub(crate) async fn leave_for_good(State(api): State<Api>) -> Result<Response, P
     }
 
     let mut retirement = Retirement::announce(handle);
-    let is_rechecked = |snapshot: &Snapshot| match &snapshot.roster.list.going {
-        Some((Going::Permanently, answer)) => !matches!(answer, Err(MustStay::Rechecking(_))),
-        Some((Going::Temporarily, _)) | None => false,
+    let is_rechecked = |snapshot: &Snapshot| match &snapshot.roster.list.planned_stop {
+        Some((PlannedStop::Permanent, answer)) => !matches!(answer, Err(MustStay::Rechecking(_))),
+        Some((PlannedStop::Temporary, _)) | None => false,
     };
     timeout(RECHECK_TIMEOUT, handle.wait_for(is_rechecked))
         .await
@@ -88,7 +88,7 @@ pub(crate) async fn leave_for_good(State(api): State<Api>) -> Result<Response, P
 
     let mut answer = Err(MustStay::Agreeing);
     let is_decided = |snapshot: &Snapshot| {
-        answer = snapshot.roster.list.check_going(Going::Permanently);
+        answer = snapshot.roster.list.check_stop(PlannedStop::Permanent);
         !answer.as_ref().is_err_and(MustStay::is_pending)
     };
     timeout(RETIREMENT_TIMEOUT, handle.wait_for(is_decided))

@@ -14,8 +14,8 @@ use bytes::Bytes;
 use chronik_core::{
     bootstrap::{ClusterId, Decision, ServerId, ServerReport, Status},
     node::Epoch,
-    succession::SeatReport,
-    succession::{DataIdentity, RecordAs, digest},
+    seats::SeatReport,
+    seats::{DataIdentity, RecordAs, digest},
 };
 use chronik_servers::{ClusterMatch, Identity};
 use last_report::LastReport;

@@ -8,7 +8,7 @@ use axum::{
     http::{HeaderMap, Uri},
     response::{IntoResponse as _, Response},
 };
-use chronik_core::succession::{Asker, CREATOR_ORDER_TIMEOUT, DataIdentity, NoPeers, Peers};
+use chronik_core::seats::{Asker, CREATOR_ORDER_TIMEOUT, DataIdentity, NoPeers, Peers};
 use tokio::time::timeout;
 
 use super::{

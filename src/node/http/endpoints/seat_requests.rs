@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use axum::http::StatusCode;
-use chronik_core::succession::{Asker, Awaited, NoPeers, Peers, RecordAs, Refusal, SeatReport};
+use chronik_core::seats::{Asker, Awaited, NoPeers, Peers, RecordAs, Refusal, SeatReport};
 use chronik_os::clock::now;
 use tokio::time::timeout;
 

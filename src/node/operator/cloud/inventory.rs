@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use chronik_core::{
     membership::datacenter,
-    succession::{Inventory, InventoryRequest, digest},
+    seats::{Inventory, InventoryRequest, digest},
 };
 use chronik_providers::{InstanceState, Spec};
 

@@ -10,7 +10,7 @@ use std::{
 use chronik_core::{
     machine::Machine,
     node::NodeId,
-    succession::{Inventory, InventoryRequest},
+    seats::{Inventory, InventoryRequest},
 };
 use chronik_rules::{admission::VoterCount, planner::Finding, termination::Terminations};
 

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use chronik_core::{membership::Membership, succession::Departure};
+use chronik_core::{membership::Membership, seats::Departure};
 use chronik_os::clock::now;
 use chronik_providers::InstanceState;
 use chronik_rules::termination::{self, CloudMember, InstanceChecks, Terminations};

@@ -8,7 +8,7 @@ use std::{
 
 use chronik_core::{
     bootstrap::Cluster, membership::former_id, membership_rpc::ChangeOperation, mode::VoterSource,
-    succession::SuccessionRequest,
+    seats::SuccessionRequest,
 };
 use chronik_os::clock::now;
 use chronik_rules::seat_change::{Plan, SeatChange};

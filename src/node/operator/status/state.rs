@@ -8,7 +8,7 @@ use std::{
     },
 };
 
-use chronik_core::{node::NodeId, roster::Roster, succession::RenewalRefused, trust};
+use chronik_core::{node::NodeId, roster::Roster, seats::RenewalRefused, trust};
 use chronik_rules::status::Problem;
 use tokio::sync::watch;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use chronik_core::{
     membership::check_results,
     mode::VoterSource,
-    succession::{Going, MustStay, RECHECK_TIMEOUT, seeks_vote},
+    seats::{MustStay, PlannedStop, RECHECK_TIMEOUT, seeks_vote},
     turn::RestartFacts,
 };
 use chronik_os::clock::now;
@@ -76,7 +76,7 @@ pub(crate) fn applies(snapshot: &Snapshot) -> bool {
 
 /// Checks that the voters let this host stop its server.
 pub(super) fn check(snapshot: &Snapshot) -> Result<(), MustStay> {
-    snapshot.roster.list.check_going(Going::Temporarily)
+    snapshot.roster.list.check_stop(PlannedStop::Temporary)
 }
 
 /// Checks the same for a turn that this host has already, once the other copies have passed their checks again.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use chronik_core::{string_enum::StringEnum as _, succession::RECHECK_TIMEOUT};
+use chronik_core::{seats::RECHECK_TIMEOUT, string_enum::StringEnum as _};
 use chronik_node::api::{
     self,
     health::{HealthCheck, HealthEvidence},

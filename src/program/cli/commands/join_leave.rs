@@ -6,7 +6,7 @@ use chronik_core::{
     escape::shown,
     mode::VoterSource,
     node::NodeId,
-    succession::{HANDOVER_TIMEOUT, RECHECK_TIMEOUT},
+    seats::{HANDOVER_TIMEOUT, RECHECK_TIMEOUT},
 };
 use chronik_node::{
     api::{self, statefulset::StatefulSetStatus},

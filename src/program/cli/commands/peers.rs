@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use chronik_core::succession::DataIdentity;
+use chronik_core::seats::DataIdentity;
 use chronik_node::api::peers::{Peers, PeersRequest};
 use chronik_servers::launch::{data_dir::DataDir, seat_file};
 use clap::Args;

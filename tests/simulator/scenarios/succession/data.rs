@@ -3,7 +3,7 @@
 use chronik_core::{
     bootstrap::ServerReport,
     membership::ReservedTag,
-    succession::{CreatorRefused, RenewalRefused},
+    seats::{CreatorRefused, RenewalRefused},
 };
 
 use super::{

@@ -5,7 +5,7 @@ use std::num::NonZeroU16;
 use chronik_core::{
     membership::ReservedTag,
     mode::VoterSource,
-    succession::{Departure, Going, Participation, digest},
+    seats::{Departure, Participation, PlannedStop, digest},
 };
 
 use super::{
@@ -59,7 +59,7 @@ fn only_a_permanent_leave_frees_the_vote() {
         let mut group = group_with_spare();
         if is_permanent {
             group.cluster.world.drive_machine(MISSING, |machine, _| {
-                machine.set_going(Some(Going::Permanently))
+                machine.set_planned_stop(Some(PlannedStop::Permanent))
             });
         }
         group.run_for(3 * SECOND);

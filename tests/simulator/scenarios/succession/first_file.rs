@@ -4,7 +4,7 @@ use std::assert_matches;
 
 use chronik_core::{
     membership::ReservedTag,
-    succession::{DataIdentity, Going, MustStay, NoPeers, SeatReport},
+    seats::{DataIdentity, MustStay, NoPeers, PlannedStop, SeatReport},
 };
 
 use super::{
@@ -155,7 +155,10 @@ fn identity_of(group: &mut Group, host: HostIndex) -> DataIdentity {
 fn may_go(group: &Group, host: HostIndex) -> Result<(), MustStay> {
     let world = &group.cluster.world;
     let copies = &world.machine(host).roster().list.copies;
-    copies.check_going(copies.holder(world.id(host)).unwrap(), Going::Permanently)
+    copies.check_stop(
+        copies.holder(world.id(host)).unwrap(),
+        PlannedStop::Permanent,
+    )
 }
 
 fn is_replaced_while_stopped(group: &mut Group, host: HostIndex) -> bool {

@@ -9,7 +9,7 @@ use chronik_core::{
     bootstrap::ClusterId,
     membership::ReservedTag,
     node::Role,
-    succession::{HANDOVER_TIMEOUT, Inventory, Participation, SuccessionRecord},
+    seats::{HANDOVER_TIMEOUT, Inventory, Participation, SuccessionRecord},
 };
 
 use super::{Cluster, Encryption, FOUNDERS, SECOND};

@@ -10,7 +10,7 @@ use std::{
 
 use chronik_core::{
     membership::ReservedTag,
-    succession::{Asker, DataIdentity, Going, MustStay, NoPeers, SeatReport, digest},
+    seats::{Asker, DataIdentity, MustStay, NoPeers, PlannedStop, SeatReport, digest},
 };
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 
@@ -60,7 +60,7 @@ fn last_certain_copy_stays_while_the_others_have_only_a_plain_check() {
         let is_held = |index| {
             let list = &refresh.group.cluster.world.machine(index).roster().list;
             matches!(
-                list.check_going(Going::Permanently),
+                list.check_stop(PlannedStop::Permanent),
                 Err(MustStay::CopiesUnchecked(_))
             )
         };
@@ -351,7 +351,7 @@ impl Refresh {
             Lifecycle::Terminating | Lifecycle::ShuttingDown(_)
         ) {
             world.drive_machine(index, |machine, _| {
-                machine.set_going(Some(Going::Permanently))
+                machine.set_planned_stop(Some(PlannedStop::Permanent))
             });
         }
 
@@ -363,9 +363,9 @@ impl Refresh {
             && own.is_none_or(|own| own.fault().is_none());
         let may_go = match own {
             Some(own) if self.mutant == Some(Mutant::SkipsBallot) => {
-                list.copies.check_going(own, Going::Permanently)
+                list.copies.check_stop(own, PlannedStop::Permanent)
             }
-            Some(_) | None => list.check_going(Going::Permanently),
+            Some(_) | None => list.check_stop(PlannedStop::Permanent),
         };
 
         if lifecycle == Lifecycle::Launching && is_complete {

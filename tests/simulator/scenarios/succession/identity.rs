@@ -2,8 +2,8 @@
 
 use chronik_core::{
     membership::ReservedTag,
-    succession::SeatReport,
-    succession::{Asker, CreatorRefused, DataIdentity, DataProblem, NoPeers, Peers, Refusal},
+    seats::SeatReport,
+    seats::{Asker, CreatorRefused, DataIdentity, DataProblem, NoPeers, Peers, Refusal},
 };
 
 use super::{

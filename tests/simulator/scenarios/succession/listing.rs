@@ -5,7 +5,7 @@ use std::sync::Arc;
 use chronik_core::{
     discovery::{Listing, PlatformHost, PollResult, Power, ProviderSeeds, ProviderTraits},
     membership::ReservedTag,
-    succession::RenewalRefused,
+    seats::RenewalRefused,
 };
 
 use super::{

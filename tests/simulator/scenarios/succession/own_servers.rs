@@ -8,8 +8,8 @@ use std::{collections::BTreeMap, time::Duration};
 use chronik_core::{
     bootstrap::ServerReport,
     membership::ReservedTag,
-    succession::SeatReport,
-    succession::{Asker, DataIdentity, DataProblem, NoPeers, Peers, Refusal, digest},
+    seats::SeatReport,
+    seats::{Asker, DataIdentity, DataProblem, NoPeers, Peers, Refusal, digest},
 };
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use chronik_core::{
     membership::{ReservedTag, check_results::CheckState},
-    succession::{Going, Holder, Incomplete, MustStay},
+    seats::{Holder, Incomplete, MustStay, PlannedStop},
     turn::{Ask, DEFAULT_DRAIN_TIME, HostTurn, Purpose, RestartFacts, RestartResponse, Until},
     view::own_check::{DEFAULT_TIMEOUT, OwnCheck},
 };
@@ -21,8 +21,8 @@ const STEP: Duration = Duration::from_millis(50);
 const ASKER: HostIndex = FOUNDERS[0];
 const OTHERS: [HostIndex; 2] = [FOUNDERS[1], FOUNDERS[2]];
 const REQUESTS: [Request; 3] = [
-    Request::Go(Going::Permanently),
-    Request::Go(Going::Temporarily),
+    Request::Go(PlannedStop::Permanent),
+    Request::Go(PlannedStop::Temporary),
     Request::Health,
 ];
 
@@ -98,7 +98,7 @@ fn request_that_has_waited_does_not_rest_on_earlier_answers() {
     let mut hosts = Hosts::new(0, None);
     hosts.servers[second].state = State::Stopped;
     hosts.run_for(10 * SECOND);
-    hosts.ask(Request::Go(Going::Permanently));
+    hosts.ask(Request::Go(PlannedStop::Permanent));
     hosts.run_for(60 * SECOND);
 
     hosts.servers[first].state = State::Hung;
@@ -112,7 +112,7 @@ fn request_that_has_waited_does_not_rest_on_earlier_answers() {
 fn agent_that_restarts_during_a_request_is_asked_again() {
     let mut hosts = Hosts::new(0, None);
     hosts.check_time = SECOND;
-    hosts.ask(Request::Go(Going::Permanently));
+    hosts.ask(Request::Go(PlannedStop::Permanent));
     hosts.run_for(SECOND / 2);
 
     hosts.group.power_off(&OTHERS[..1]);
@@ -126,7 +126,7 @@ fn agent_that_restarts_during_a_request_is_asked_again() {
 fn host_stays_and_says_why_while_an_answer_is_missing() {
     let mut hosts = Hosts::new(0, None);
     hosts.check_time = 300 * SECOND;
-    hosts.ask(Request::Go(Going::Temporarily));
+    hosts.ask(Request::Go(PlannedStop::Temporary));
     hosts.run_for(10 * SECOND);
 
     assert!(matches!(hosts.decision(), Err(MustStay::Unconfirmed(_))));
@@ -137,7 +137,7 @@ fn host_stays_and_says_why_while_an_answer_is_missing() {
 #[test]
 fn expired_request_leaves_no_timer() {
     let mut hosts = Hosts::new(0, None);
-    hosts.ask(Request::Go(Going::Temporarily));
+    hosts.ask(Request::Go(PlannedStop::Temporary));
     assert_eq!(hosts.decision(), Ok(()));
 
     hosts.check_time = 300 * SECOND;
@@ -197,7 +197,7 @@ fn is_granted_after_drain(seed: u64, state: State, agent: Agent, mutant: Option<
         until: Until::Exit,
     };
 
-    hosts.ask(Request::Go(Going::Temporarily));
+    hosts.ask(Request::Go(PlannedStop::Temporary));
     for _ in 0..600 {
         let world = &mut hosts.group.cluster.world;
         let now = world.now;
@@ -225,7 +225,7 @@ fn is_granted_after_drain(seed: u64, state: State, agent: Agent, mutant: Option<
                 hosts.group.power_off(&[ASKER]);
                 hosts.group.power_on(ASKER);
                 turn = HostTurn::new(100, turn.held(), false, now);
-                hosts.ask(Request::Go(Going::Temporarily));
+                hosts.ask(Request::Go(PlannedStop::Temporary));
             }
         }
         hosts.run_for(STEP);
@@ -254,7 +254,7 @@ enum Mutant {
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Request {
-    Go(Going),
+    Go(PlannedStop),
     /// `health --for caught-up`.
     Health,
 }
@@ -322,7 +322,7 @@ impl Hosts {
         self.asked = Some((request, world.now, holders));
 
         world.drive_machine(ASKER, |machine, now| match request {
-            Request::Go(going) => machine.set_going(Some(going)),
+            Request::Go(planned_stop) => machine.set_planned_stop(Some(planned_stop)),
             Request::Health => machine.request_recheck(now, now),
         });
     }
@@ -334,7 +334,7 @@ impl Hosts {
             let world = &self.group.cluster.world;
             let list = &world.machine(ASKER).roster().list;
             let answer = match self.asked.as_ref().unwrap() {
-                (Request::Go(going), ..) => list.check_going(*going),
+                (Request::Go(planned_stop), ..) => list.check_stop(*planned_stop),
                 (Request::Health, since, holders) => list.check_again(holders, *since),
             };
 
@@ -355,7 +355,11 @@ impl Hosts {
             self.group.cluster.world.run_for(STEP);
 
             let list = &self.group.cluster.world.machine(ASKER).roster().list;
-            self.was_marked |= list.copies.holders.iter().any(|it| it.going.is_some());
+            self.was_marked |= list
+                .copies
+                .holders
+                .iter()
+                .any(|it| it.planned_stop.is_some());
         }
     }
 

@@ -7,7 +7,7 @@ use std::{
 
 use chronik_core::{
     membership::ReservedTag,
-    succession::{Departure, Participation},
+    seats::{Departure, Participation},
 };
 use chronik_rules::termination::{CloudMember, InstanceChecks};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};

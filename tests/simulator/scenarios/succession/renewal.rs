@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use chronik_core::succession::{Participation, RenewalRefused};
+use chronik_core::seats::{Participation, RenewalRefused};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 use super::{

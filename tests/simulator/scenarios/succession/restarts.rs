@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use chronik_core::{
     bootstrap::Attestation,
     node::NodeId,
-    succession::{DataProblem, NoPeers, RenewalRefused},
+    seats::{DataProblem, NoPeers, RenewalRefused},
 };
 
 use super::{

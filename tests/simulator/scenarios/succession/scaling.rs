@@ -1,6 +1,6 @@
 //! A group of cloud instances or pods, of which several stop or are terminated at once.
 
-use chronik_core::succession::Obstacle;
+use chronik_core::seats::Obstacle;
 
 use super::{
     Encryption, FOUNDERS, SECOND,
@@ -240,8 +240,7 @@ fn host_that_the_platform_does_not_list_is_pointed_out() {
     group.run_for(3 * SECOND);
 
     let world = &group.cluster.world;
-    let unlisted =
-        chronik_core::succession::unlisted_hosts(world.machine(FOUNDERS[0]).membership());
+    let unlisted = chronik_core::seats::unlisted_hosts(world.machine(FOUNDERS[0]).membership());
     assert_eq!(
         Vec::from_iter(unlisted.iter().map(|host| host.id)),
         [world.id(mistagged)]

@@ -4,8 +4,8 @@ use std::{collections::BTreeSet, time::Duration};
 
 use chronik_core::{
     bootstrap::{DataLoss, ServerReport},
-    succession::SeatReport,
-    succession::{Asker, CreatorRefused, DataProblem, NoPeers, Participation, PeerStatus, Peers},
+    seats::SeatReport,
+    seats::{Asker, CreatorRefused, DataProblem, NoPeers, Participation, PeerStatus, Peers},
 };
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 

@@ -8,7 +8,7 @@ use chronik_core::{
     bootstrap::{Decision, DirectiveScope},
     membership::standing::{self, Standing},
     node::Role,
-    succession::Participation,
+    seats::Participation,
     view::{self, UsableMember},
     wire::{Key, Keyring},
 };

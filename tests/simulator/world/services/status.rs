@@ -6,7 +6,7 @@ use chronik_core::{
     bootstrap::Author,
     membership::{MemberStatus, Membership},
     node::NodeId,
-    succession::{Participation, SuccessionRequest},
+    seats::{Participation, SuccessionRequest},
     view::View,
 };
 use chronik_rules::{

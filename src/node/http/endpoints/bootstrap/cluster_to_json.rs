@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use chronik_core::{
     bootstrap::{Group, Voter},
     membership::Membership,
-    succession::announced_ip,
+    seats::announced_ip,
 };
 
 use crate::api::bootstrap as schema;

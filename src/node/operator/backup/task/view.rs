@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, path::PathBuf, sync::Arc};
 
 use chronik_backup::backup_state::{LauncherReport, seed_digests};
 use chronik_core::bootstrap::BootstrapPolicy;
-use chronik_core::succession::digest;
+use chronik_core::seats::digest;
 use chronik_os::{clock::now, kubernetes};
 use chronik_providers::text::abridged;
 use chronik_rules::disaster_recovery::{

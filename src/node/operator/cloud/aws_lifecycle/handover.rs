@@ -9,7 +9,7 @@ use chronik_core::{
     membership_rpc::{ChangeOperation, ChangeResponse, ChangeResultKind, ChangeTarget},
     mode::VoterSource,
     node::NodeId,
-    succession::Going,
+    seats::PlannedStop,
     turn::{self, Ask, Purpose, Until},
 };
 use chronik_os::clock::now;
@@ -94,7 +94,7 @@ fn seat_step(handle: &Handle, snapshot: &Snapshot) -> Option<String> {
     match snapshot.roster.source {
         VoterSource::Agents => {
             handle.set_retiring(true);
-            let answer = snapshot.roster.list.check_going(Going::Permanently);
+            let answer = snapshot.roster.list.check_stop(PlannedStop::Permanent);
             answer.err().map(|reason| reason.to_string())
         }
         VoterSource::Expected => Some("this agent knows no cluster yet".to_owned()),

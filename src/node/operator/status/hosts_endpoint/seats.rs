@@ -1,6 +1,6 @@
 //! Describes the seats on the agents' list of voters, by the rule that counts the copies in the status.
 
-use chronik_core::succession::{Holder, Incomplete, ListState};
+use chronik_core::seats::{Holder, Incomplete, ListState};
 use chronik_rules::status::{HostHealth, Status};
 
 use crate::api::hosts::Seat;

@@ -12,7 +12,7 @@ use chronik_core::{
     mode::VoterSource,
     node::{Epoch, Role},
     quorum::Quorum,
-    succession::{Holder, Peer, PeerStatus},
+    seats::{Holder, Peer, PeerStatus},
     view::{Completeness, UsableMember, UsableServer, View},
 };
 
@@ -485,7 +485,7 @@ fn seated(holders: [Option<u8>; 3]) -> Snapshot {
             is_refused: false,
             has_failing_check: false,
             is_certain: true,
-            going: None,
+            planned_stop: None,
         }));
     }
     snapshot

@@ -4,7 +4,7 @@
 
 use std::{env, io, path::Path, process::Stdio, time::Duration};
 
-use chronik_core::succession::DataIdentity;
+use chronik_core::seats::DataIdentity;
 use chronik_node::api::peers::{Peers, PeersRequest};
 use chronik_servers::launch::{data_dir::has_data_since, seat_file};
 use tokio::time::sleep;

@@ -4,10 +4,10 @@
 
 use chronik_core::{
     membership::{Member, Reach},
-    string_enum::StringEnum as _,
-    succession::{
+    seats::{
         Copies, DataProblem, Departure, Holder, ListState, Obstacle, RefusalKind, RenewalRefused,
     },
+    string_enum::StringEnum as _,
 };
 use chronik_rules::{catch_up::CatchUp, status::HostHealth};
 use chronik_servers::{Leader, PolledMemberStatus, ServerHealth, WaitingServerStatus};
@@ -630,7 +630,7 @@ impl Case {
             is_refused: false,
             has_failing_check: false,
             is_certain: true,
-            going: None,
+            planned_stop: None,
         };
         self.forming().list(|it| {
             it.target_size = 3;

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 )]
 #[serde(rename_all = "snake_case")]
 #[cbor(index_only)]
-pub(super) enum Content {
+pub(super) enum CopyState {
     /// It has not spoken, or the seats were stored without their contents.
     #[default]
     #[n(0)]
@@ -69,7 +69,7 @@ pub(super) struct LocalServer {
     pub(super) was_told_to_create: bool,
 }
 
-impl Content {
+impl CopyState {
     /// Returns the content that follows from what the holder's `server` has said.
     pub(super) fn after(self, server: LocalServer) -> Self {
         use LocalData::{Absent, Foreign, Joining, Present, Unreported, Unwritten};

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::{
     CREATOR_ORDER_TIMEOUT, Succession,
-    content::{Content, LocalData},
+    copy_state::{CopyState, LocalData},
     creator::Asker,
     identity::{DataIdentity, Presented},
     intent::CreatorOrder,
@@ -120,7 +120,7 @@ impl Succession {
     pub(crate) fn is_report_pending(&self, view: &SuccessionView<'_>, now: Instant) -> bool {
         self.seating(view).is_some_and(|seating| {
             let seat = seating.seats.entry_of(self.me);
-            seat.is_some_and(|seat| seat.content != Content::Full)
+            seat.is_some_and(|seat| seat.copy_state != CopyState::Full)
                 && seating.local_server(now).data == LocalData::Present
                 && seating.policy.has_live_majority()
                 && self.may_vote(view)
@@ -171,7 +171,7 @@ impl Succession {
 
         let is_empty_creator = creation.creator == Some(self.me)
             && creation.is_forced
-            && own.is_some_and(|seat| seat.content == Content::Empty && !seat.has_had_data());
+            && own.is_some_and(|seat| seat.copy_state == CopyState::Empty && !seat.has_had_data());
         self.intent.server.order.take_if(|_order| is_empty_creator);
 
         if let Some(presented) = &mut self.presented {

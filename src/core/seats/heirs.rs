@@ -7,7 +7,7 @@
 use std::time::{Duration, Instant};
 
 use super::{
-    content::Content,
+    copy_state::CopyState,
     departures::{evidence_from, listed_power, proof_of_departure, was_at},
     evidence::Departure,
     identity::{DataIdentity, Refusal},
@@ -15,7 +15,7 @@ use super::{
     peers::Seating,
     policy::{Policy, seeks_vote},
     renewal::LISTING_DELAY,
-    seats::{Heir, Seat},
+    seat_list::{Heir, Seat},
 };
 use crate::{
     bootstrap::Attestation,
@@ -147,7 +147,9 @@ impl Policy<'_> {
     /// Returns true if the data with this `ordinal` may take `seat`.
     fn is_open_to(&self, seat: &Seat, ordinal: u32) -> bool {
         if seat.ordinal == ordinal {
-            return seat.is_vacant || seat.content == Content::Lost || !self.is_live(&seat.holder);
+            return seat.is_vacant
+                || seat.copy_state == CopyState::Lost
+                || !self.is_live(&seat.holder);
         }
 
         seat.former == Some(ordinal) && !self.has_data(seat)
@@ -182,7 +184,7 @@ impl Seating<'_> {
 
         let policy = &self.policy;
         let has_holder = seat.ordinal == ordinal
-            && (seat.is_reserved() || (!seat.is_vacant && seat.content != Content::Lost));
+            && (seat.is_reserved() || (!seat.is_vacant && seat.copy_state != CopyState::Lost));
         if !has_holder && policy.is_open_to(seat, ordinal) {
             return Ok(Some(ordinal));
         }

@@ -7,14 +7,14 @@
 
 use crate::{
     node::NodeId,
-    state_search::StateSearch,
-    succession::{
-        content::{Content, LocalData, LocalServer},
+    seats::{
+        copy_state::{CopyState, LocalData, LocalServer},
         creator::{Asker, CreatorFacts, Verdict},
         seat_changes::Requests,
-        seats::{Hosts, Seats},
+        seat_list::{Hosts, Seats},
         voter_list::{VoterList, Voters},
     },
+    state_search::StateSearch,
 };
 
 /// Three founders, and one successor.
@@ -138,7 +138,7 @@ impl World {
         let gone: Voters = terminated.map(id).collect();
         let full = seats
             .occupied()
-            .filter(|seat| seat.content == Content::Full);
+            .filter(|seat| seat.copy_state == CopyState::Full);
 
         CreatorFacts {
             me: id(me),
@@ -227,7 +227,7 @@ impl World {
         let is_any_full = self
             .chosen
             .occupied()
-            .any(|seat| seat.content == Content::Full);
+            .any(|seat| seat.copy_state == CopyState::Full);
         let is_creating = self
             .hosts
             .iter()
@@ -236,7 +236,7 @@ impl World {
         let has_joiner = self.facts(1).joiner().is_some() && mutant != Some(Mutant::IgnoresJoiner);
         let has_unknown_data = (0..HOSTS).any(|host| {
             let seat = self.chosen.entry_of(id(host));
-            let is_joining = seat.is_some_and(|seat| seat.content == Content::Joining);
+            let is_joining = seat.is_some_and(|seat| seat.copy_state == CopyState::Joining);
             let may_copy =
                 self.hosts[host].disk.is_some() || self.hosts[host].phase == Phase::Copying;
             may_copy && !is_joining
@@ -258,7 +258,7 @@ impl World {
             Phase::ToldToCreate => {
                 let is_full = view
                     .entry_of(id(host))
-                    .is_some_and(|seat| seat.content == Content::Full);
+                    .is_some_and(|seat| seat.copy_state == CopyState::Full);
                 let own = &mut next.hosts[host];
                 if view.creation.creator != Some(id(host)) {
                     own.phase = Phase::Idle;
@@ -273,10 +273,10 @@ impl World {
                 next.clusters += 1;
                 next.hosts[host].phase = Phase::Idle;
             }
-            Phase::ToldToJoin => match view.entry_of(id(host)).map(|seat| seat.content) {
-                Some(Content::Joining) => next.hosts[host].phase = Phase::Copying,
-                Some(Content::Full) => next.violation = Some(Violation::FalseCopy),
-                None | Some(Content::Lost) => next.hosts[host].phase = Phase::Idle,
+            Phase::ToldToJoin => match view.entry_of(id(host)).map(|seat| seat.copy_state) {
+                Some(CopyState::Joining) => next.hosts[host].phase = Phase::Copying,
+                Some(CopyState::Full) => next.violation = Some(Violation::FalseCopy),
+                None | Some(CopyState::Lost) => next.hosts[host].phase = Phase::Idle,
                 Some(_) if mutant == Some(Mutant::JoinsWithoutBallot) => {
                     next.hosts[host].phase = Phase::Copying
                 }
@@ -379,9 +379,9 @@ impl World {
             for seat in seen
                 .entries
                 .iter_mut()
-                .filter(|seat| seat.content == Content::Unknown)
+                .filter(|seat| seat.copy_state == CopyState::Unknown)
             {
-                seat.content = Content::Empty;
+                seat.copy_state = CopyState::Empty;
             }
         }
         let facts = CreatorFacts {
@@ -401,7 +401,7 @@ impl World {
 
         let mut next = self.clone();
         for (last_full, seat) in next.last_full.iter_mut().zip(&seats.entries) {
-            if seat.content == Content::Full {
+            if seat.copy_state == CopyState::Full {
                 *last_full = seat.ordinal.max(*last_full);
             }
         }

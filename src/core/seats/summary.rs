@@ -29,10 +29,12 @@ impl Succession {
         state.copies = seating.copies();
         state.rechecked = self.rechecks.rechecked().clone();
 
-        state.going = self
-            .intent
-            .going
-            .map(|going| (going, seating.check_going(going, self.is_undecided())));
+        state.planned_stop = self.intent.planned_stop.map(|planned_stop| {
+            (
+                planned_stop,
+                seating.check_stop(planned_stop, self.is_undecided()),
+            )
+        });
 
         for voter in policy.holders() {
             if policy.is_full(&voter) {

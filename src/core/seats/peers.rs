@@ -3,8 +3,8 @@
 use std::{net::IpAddr, time::Instant};
 
 use super::{
-    content::{Content, LocalData, LocalServer},
-    copies::Going,
+    copies::PlannedStop,
+    copy_state::{CopyState, LocalData, LocalServer},
     creator::{Asker, CreatorFacts, Verdict},
     departures::proof_of_departure,
     evidence::Consequence,
@@ -13,7 +13,7 @@ use super::{
     notes::Notes,
     policy::Policy,
     recheck::Rechecks,
-    seats::{Seat, Seats},
+    seat_list::{Seat, Seats},
     view::SuccessionView,
 };
 use crate::{
@@ -187,7 +187,7 @@ pub(super) struct Seating<'a> {
     pub(super) policy: Policy<'a>,
     pub(super) intent: &'a ServerIntent,
     pub(super) presented: Option<Presented>,
-    pub(super) going: Option<Going>,
+    pub(super) planned_stop: Option<PlannedStop>,
     pub(super) rechecks: &'a Rechecks,
     pub(super) view: &'a SuccessionView<'a>,
 }
@@ -253,7 +253,7 @@ impl Seating<'_> {
         if !self.policy.has_live_majority() || !self.view.may_change {
             return Err(NoPeers::NoQuorum);
         }
-        if seat.content != Content::Full {
+        if seat.copy_state != CopyState::Full {
             return Err(NoPeers::Agreeing);
         }
         Ok(())
@@ -263,13 +263,13 @@ impl Seating<'_> {
     /// `is_undecided` is true while a ballot could still change its seat.
     pub(super) fn check_joining(&self, ordinal: u32, is_undecided: bool) -> Result<(), NoPeers> {
         let seat = self.seats.entry_of(self.me);
-        let content = seat
+        let copy_state = seat
             .filter(|seat| seat.ordinal == ordinal)
-            .map(|seat| seat.content);
+            .map(|seat| seat.copy_state);
 
-        match content {
-            None | Some(Content::Lost) => Err(NoPeers::SeatChanged(ordinal)),
-            Some(Content::Joining) if !is_undecided => Ok(()),
+        match copy_state {
+            None | Some(CopyState::Lost) => Err(NoPeers::SeatChanged(ordinal)),
+            Some(CopyState::Joining) if !is_undecided => Ok(()),
             Some(_) if self.policy.has_live_majority() && self.view.may_change => {
                 Err(NoPeers::Agreeing)
             }

@@ -11,7 +11,7 @@ use std::{
 use minicbor::{Decode, Encode};
 use rand::{Rng as _, rngs::StdRng};
 
-use super::copies::Going;
+use super::copies::PlannedStop;
 use crate::{membership::check_results::MAX_TIMEOUT, node::NodeId};
 
 /// The longest time that an answer can take: the rest of one attempt, and the whole of the next.
@@ -50,7 +50,7 @@ struct ReceivedQuestion {
 pub(super) struct Rechecks {
     me: NodeId,
     /// How this host wants to go, and since when gossip has allowed that.
-    going: Option<(Going, Instant)>,
+    planned_stop: Option<(PlannedStop, Instant)>,
     /// The time of a client's latest request.
     requested_at: Option<Instant>,
     sent: BTreeMap<NodeId, SentQuestion>,
@@ -63,7 +63,7 @@ impl Rechecks {
     pub(super) fn new(me: NodeId) -> Self {
         Self {
             me,
-            going: None,
+            planned_stop: None,
             requested_at: None,
             sent: BTreeMap::new(),
             rechecked: Rechecked::new(),
@@ -86,15 +86,15 @@ impl Rechecks {
     }
 
     /// Notes how gossip allows this host to go. A request that has had to wait thus needs answers from the end of its wait.
-    pub(super) fn track_going(&mut self, allowed: Option<Going>, now: Instant) {
-        if allowed != self.going.map(|(going, _)| going) {
-            self.going = allowed.map(|going| (going, now));
+    pub(super) fn track_stop(&mut self, allowed: Option<PlannedStop>, now: Instant) {
+        if allowed != self.planned_stop.map(|(planned_stop, _)| planned_stop) {
+            self.planned_stop = allowed.map(|planned_stop| (planned_stop, now));
         }
     }
 
     /// Returns true if `holder` has answered since this host could first go.
-    pub(super) fn allows_going(&self, holder: NodeId) -> bool {
-        self.going
+    pub(super) fn allows_stop(&self, holder: NodeId) -> bool {
+        self.planned_stop
             .is_some_and(|(_, since)| has_answered(&self.rechecked, holder, since))
     }
 
@@ -108,7 +108,11 @@ impl Rechecks {
         self.requested_at.take_if(|at| *at + RECHECK_TIMEOUT <= now);
         self.rechecked.retain(|holder, _| checked.contains(holder));
 
-        let Some(since) = self.going.map(|(_, since)| since).max(self.requested_at) else {
+        let Some(since) = self
+            .planned_stop
+            .map(|(_, since)| since)
+            .max(self.requested_at)
+        else {
             self.sent.clear();
             return;
         };

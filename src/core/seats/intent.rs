@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use super::{
-    content::Content, copies::Going, departures::evidence_from, notes::Notes, policy::Policy,
-    schedule::Proposal, seats::Creation,
+    copies::PlannedStop, copy_state::CopyState, departures::evidence_from, notes::Notes,
+    policy::Policy, schedule::Proposal, seat_list::Creation,
 };
 use crate::{
     bootstrap::DataLoss,
@@ -81,7 +81,7 @@ pub(crate) struct Intent {
     /// True once this node offers its vote to the waiting hosts.
     pub(crate) is_stopping: bool,
     /// Set while this host wants to take its server out of service.
-    pub(crate) going: Option<Going>,
+    pub(crate) planned_stop: Option<PlannedStop>,
     pub(crate) is_in_maintenance: bool,
     /// True if the local server may not start because of its data, so that its host would make a useless voter.
     pub(crate) is_held_back: bool,
@@ -120,7 +120,7 @@ impl Intent {
                 .max_by_key(|seat| {
                     (
                         !policy.is_live(&seat.holder),
-                        seat.content == Content::Empty,
+                        seat.copy_state == CopyState::Empty,
                     )
                 });
             return policy.next_step(me, weakest.map(|seat| seat.holder));

@@ -4,9 +4,9 @@
 use std::net::IpAddr;
 
 use super::{
-    content::Content,
-    copies::Going,
-    seats::{Creation, Derivation, Seat, Seats},
+    copies::PlannedStop,
+    copy_state::CopyState,
+    seat_list::{Creation, Derivation, Seat, Seats},
     voter_list::VoterList,
 };
 use crate::{
@@ -19,14 +19,15 @@ use crate::{
 const FORCED: char = 'f';
 const MAY_HAVE_DATA: char = 'd';
 /// The letter for each known content of a seat.
-const CONTENT_LETTERS: [(Content, &str); 4] = [
-    (Content::Empty, "e"),
-    (Content::Joining, "j"),
-    (Content::Full, "f"),
-    (Content::Lost, "l"),
+const COPY_STATE_LETTERS: [(CopyState, &str); 4] = [
+    (CopyState::Empty, "e"),
+    (CopyState::Joining, "j"),
+    (CopyState::Full, "f"),
+    (CopyState::Lost, "l"),
 ];
 /// The letter for each mark of a seat.
-const GOING_LETTERS: [(Going, &str); 2] = [(Going::Temporarily, "t"), (Going::Permanently, "p")];
+const STOP_LETTERS: [(PlannedStop, &str); 2] =
+    [(PlannedStop::Temporary, "t"), (PlannedStop::Permanent, "p")];
 
 /// What an agent that replaces voters says about itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -141,16 +142,20 @@ pub(super) fn encode_seats(seats: &Seats, list: &VoterList) -> String {
 
 fn encode_seat(holder: &str, seat: &Seat) -> String {
     let ip = seat.ip.map(|ip| ip.to_string()).unwrap_or_default();
-    let content = CONTENT_LETTERS.iter().find(|(it, _)| *it == seat.content);
-    let content = content.map_or("", |(_, letter)| letter);
+    let copy_state = COPY_STATE_LETTERS
+        .iter()
+        .find(|(it, _)| *it == seat.copy_state);
+    let copy_state = copy_state.map_or("", |(_, letter)| letter);
     let former = seat
         .former
         .map(|former| former.to_string())
         .unwrap_or_default();
-    let going = GOING_LETTERS.iter().find(|(it, _)| Some(*it) == seat.going);
-    let going = going.map_or("", |(_, letter)| letter);
+    let planned_stop = STOP_LETTERS
+        .iter()
+        .find(|(it, _)| Some(*it) == seat.planned_stop);
+    let planned_stop = planned_stop.map_or("", |(_, letter)| letter);
 
-    let details = format!("/{content}/{former}/{going}");
+    let details = format!("/{copy_state}/{former}/{planned_stop}");
     format!(
         "{holder}/{}/{ip}{}",
         seat.ordinal,
@@ -204,19 +209,21 @@ fn decode_seat(entry: &str, list: &VoterList) -> Option<Seat> {
     let ordinal = parts.next()?.parse().ok()?;
     let ip = parts.next()?.parse().ok();
     let letter = parts.next();
-    let content = CONTENT_LETTERS.iter().find(|(_, it)| Some(*it) == letter);
+    let copy_state = COPY_STATE_LETTERS
+        .iter()
+        .find(|(_, it)| Some(*it) == letter);
     let former = parts.next().and_then(|former| former.parse().ok());
     let letter = parts.next();
-    let going = GOING_LETTERS.iter().find(|(_, it)| Some(*it) == letter);
+    let planned_stop = STOP_LETTERS.iter().find(|(_, it)| Some(*it) == letter);
 
     Some(Seat {
         holder: decode_node(holder, list)?,
         ordinal,
         ip,
         is_vacant: holder.parse::<usize>().is_err(),
-        content: content.map_or(Content::Unknown, |(content, _)| *content),
+        copy_state: copy_state.map_or(CopyState::Unknown, |(copy_state, _)| *copy_state),
         former,
-        going: going.map(|(going, _)| *going),
+        planned_stop: planned_stop.map(|(planned_stop, _)| *planned_stop),
     })
 }
 

@@ -8,11 +8,11 @@ use std::{
 
 use super::{
     announcement::Readiness,
-    content::Content,
-    copies::Going,
+    copies::PlannedStop,
+    copy_state::CopyState,
     notes::Notes,
     schedule::Proposal,
-    seats::Seats,
+    seat_list::Seats,
     voter_hosts::VoterHosts,
     voter_list::{VoterList, Voters},
 };
@@ -284,10 +284,10 @@ impl Policy<'_> {
 
     /// Returns true if the server of `id` has data. Its report counts until its seat says so, and if it has no seat.
     pub(super) fn is_full(&self, id: &NodeId) -> bool {
-        match self.seats.entry_of(*id).map(|seat| seat.content) {
-            Some(Content::Full) => true,
-            Some(Content::Lost) => false,
-            Some(Content::Unknown | Content::Empty | Content::Joining) | None => {
+        match self.seats.entry_of(*id).map(|seat| seat.copy_state) {
+            Some(CopyState::Full) => true,
+            Some(CopyState::Lost) => false,
+            Some(CopyState::Unknown | CopyState::Empty | CopyState::Joining) | None => {
                 let is_refused = |member| Notes::of(member).refusal.is_some();
                 self.bootstrap.claims_data(*id, self.cluster_id)
                     && !self.membership.members.get(id).is_some_and(is_refused)
@@ -318,7 +318,7 @@ impl Policy<'_> {
         };
 
         let notes = Notes::of(member);
-        let is_leaving = notes.is_retiring || seat.going == Some(Going::Permanently);
+        let is_leaving = notes.is_retiring || seat.planned_stop == Some(PlannedStop::Permanent);
         let has_fault = notes.refusal.is_some() || check_results::has_failing_check(member);
         let is_staying = self.is_live(id) && !is_leaving && !has_fault;
         is_staying && self.has_reported_copy(id) && check_results::shows_copy(member)

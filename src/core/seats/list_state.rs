@@ -6,7 +6,7 @@ use std::{
 };
 
 use super::{
-    copies::{Copies, Going, Holder, Incomplete, MustStay},
+    copies::{Copies, Holder, Incomplete, MustStay, PlannedStop},
     data_problem::DataProblem,
     evidence::Departure,
     identity::RefusalKind,
@@ -57,7 +57,7 @@ pub struct ListState {
     /// The checked copies that have passed again at this agent's request.
     pub rechecked: Rechecked,
     /// How this host wants to go, if it does, and whether it may.
-    pub going: Option<(Going, Result<(), MustStay>)>,
+    pub planned_stop: Option<(PlannedStop, Result<(), MustStay>)>,
     /// The hosts for whose data a vacant seat is reserved.
     pub awaited_heirs: Vec<NodeId>,
 }
@@ -67,9 +67,9 @@ impl ListState {
     ///
     /// # Errors
     /// Fails with the reason for it to stay.
-    pub fn check_going(&self, wanted: Going) -> Result<(), MustStay> {
-        match &self.going {
-            Some((going, result)) if *going >= wanted => result.clone(),
+    pub fn check_stop(&self, wanted: PlannedStop) -> Result<(), MustStay> {
+        match &self.planned_stop {
+            Some((planned_stop, result)) if *planned_stop >= wanted => result.clone(),
             Some(_) | None => Err(MustStay::Agreeing),
         }
     }
@@ -79,7 +79,7 @@ impl ListState {
     /// # Errors
     /// Fails with the reason for it to stay.
     pub fn check_turn(&self, drained_at: Option<Instant>) -> Result<(), MustStay> {
-        self.check_going(Going::Temporarily)?;
+        self.check_stop(PlannedStop::Temporary)?;
 
         let holders = Vec::from_iter(self.copies.checked().cloned());
         drained_at.map_or(Ok(()), |since| self.check_again(&holders, since))

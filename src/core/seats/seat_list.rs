@@ -10,8 +10,8 @@ use minicbor::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    content::Content,
-    copies::Going,
+    copies::PlannedStop,
+    copy_state::CopyState,
     voter_list::{VoterList, Voters},
 };
 use crate::node::NodeId;
@@ -55,15 +55,15 @@ pub(super) struct Seat {
     pub(super) is_vacant: bool,
     #[n(4)]
     #[cbor(default)]
-    #[serde(default)]
-    pub(super) content: Content,
+    #[serde(default, rename = "content")]
+    pub(super) copy_state: CopyState,
     /// The ordinal of the last data that has left this seat, until the seat is full again.
     #[n(5)]
     pub(super) former: Option<u32>,
     /// Set from the time that the holder may take its server out of service.
     #[n(6)]
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) going: Option<Going>,
+    #[serde(default, rename = "going", skip_serializing_if = "Option::is_none")]
+    pub(super) planned_stop: Option<PlannedStop>,
 }
 
 /// A host without a seat that has the data of the member with this `ordinal`.
@@ -143,15 +143,15 @@ impl Seat {
             ordinal,
             ip,
             is_vacant: false,
-            content: Content::Unknown,
+            copy_state: CopyState::Unknown,
             former: None,
-            going: None,
+            planned_stop: None,
         }
     }
 
     /// Returns true between the two ballots of an inheritance: the removal of the holder, and the addition of its heir.
     pub(super) fn is_reserved(&self) -> bool {
-        self.is_vacant && self.content == Content::Full
+        self.is_vacant && self.copy_state == CopyState::Full
     }
 
     pub(super) fn has_had_data(&self) -> bool {
@@ -160,25 +160,27 @@ impl Seat {
 
     pub(super) fn has_used_ordinal(&self) -> bool {
         matches!(
-            self.content,
-            Content::Joining | Content::Full | Content::Lost
+            self.copy_state,
+            CopyState::Joining | CopyState::Full | CopyState::Lost
         )
     }
 
     /// Separates the seat from any data that it has, and remembers whose that was.
     fn release_data(&mut self) {
-        match self.content {
-            Content::Full => self.former = Some(self.ordinal),
+        match self.copy_state {
+            CopyState::Full => self.former = Some(self.ordinal),
             // A seat that still remembers earlier data has not been full since, so that data comes first.
-            Content::Joining | Content::Lost => self.former = self.former.or(Some(self.ordinal)),
-            Content::Unknown | Content::Empty => {}
+            CopyState::Joining | CopyState::Lost => {
+                self.former = self.former.or(Some(self.ordinal))
+            }
+            CopyState::Unknown | CopyState::Empty => {}
         }
-        self.content = Content::Unknown;
+        self.copy_state = CopyState::Unknown;
     }
 
     fn receive_data(&mut self, ordinal: u32) {
         self.ordinal = ordinal;
-        self.content = Content::Full;
+        self.copy_state = CopyState::Full;
         self.former = None;
     }
 }
@@ -236,10 +238,13 @@ impl Seats {
         let has_data = self
             .entries
             .iter()
-            .any(|seat| seat.content == Content::Full);
+            .any(|seat| seat.copy_state == CopyState::Full);
         for seat in &mut seats.entries {
             // A server that makes plain requests may have finished its copy without reporting that.
-            if has_data && seat.content == Content::Empty && !next.voters.contains(&seat.holder) {
+            if has_data
+                && seat.copy_state == CopyState::Empty
+                && !next.voters.contains(&seat.holder)
+            {
                 seat.former.get_or_insert(seat.ordinal);
             }
             if seat.is_vacant || !next.voters.contains(&seat.holder) {
@@ -287,7 +292,7 @@ impl Seats {
     pub(super) fn renumber(&mut self, id: NodeId) {
         if let Some(position) = self.position_of(id) {
             self.renumber_at(position);
-            self.entries[position].content = Content::Empty;
+            self.entries[position].copy_state = CopyState::Empty;
         }
     }
 
@@ -328,7 +333,7 @@ impl Seats {
             }
         }
         if let Some(seat) = self.entry_mut(id) {
-            seat.content = Content::Empty;
+            seat.copy_state = CopyState::Empty;
         }
     }
 
@@ -336,9 +341,9 @@ impl Seats {
     pub(super) fn without_contents(&self) -> Self {
         let mut seats = self.clone();
         for seat in &mut seats.entries {
-            seat.content = Content::Unknown;
+            seat.copy_state = CopyState::Unknown;
             seat.former = None;
-            seat.going = None;
+            seat.planned_stop = None;
         }
         seats
     }
@@ -430,11 +435,11 @@ fn vacate(seat: &mut Seat, hosts: &Hosts<'_>) {
 
     if !seat.is_vacant {
         if (hosts.is_full)(seat.holder) {
-            seat.content = Content::Full;
+            seat.copy_state = CopyState::Full;
         }
         seat.release_data();
         seat.is_vacant = true;
-        seat.going = None;
+        seat.planned_stop = None;
     }
     if let Some(heir) = heir {
         seat.holder = heir.agent;

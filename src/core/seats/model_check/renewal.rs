@@ -6,11 +6,11 @@
 
 use super::{deliver, has_quorum, id, node_of, run_ballot, voters};
 use crate::{
-    state_search::StateSearch,
-    succession::{
+    seats::{
         consensus::{Consensus, DurableState, Message},
         voter_list::Voters,
     },
+    state_search::StateSearch,
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -4,11 +4,11 @@ use std::time::{Duration, Instant};
 
 use super::{
     Envelope, Succession,
-    copies::{Copies, Going, Holder, MustStay},
+    copies::{Copies, Holder, MustStay, PlannedStop},
     notes::Notes,
     peers::Seating,
     policy::replaces_voters,
-    seats::Seat,
+    seat_list::Seat,
     view::SuccessionView,
 };
 use crate::membership::check_results;
@@ -35,19 +35,19 @@ impl Succession {
     pub(super) fn update_rechecks(&mut self, view: &SuccessionView<'_>, now: Instant) {
         let mut checked = Vec::new();
         let mut allowed = None;
-        let is_needed = self.intent.going.is_some() || self.rechecks.is_requested();
+        let is_needed = self.intent.planned_stop.is_some() || self.rechecks.is_requested();
         if is_needed && let Some(seating) = self.seating(view) {
             let copies = seating.copies();
             checked.extend(copies.checked().map(|holder| holder.id));
             allowed = seating
-                .going
-                .filter(|going| seating.check_gossip(&copies, *going).is_ok());
+                .planned_stop
+                .filter(|planned_stop| seating.check_gossip(&copies, *planned_stop).is_ok());
         }
 
         let members = &view.membership.members;
         self.rechecks
             .retain_askers(|id| members.get(id).is_some_and(|it| it.status.is_active()));
-        self.rechecks.track_going(allowed, now);
+        self.rechecks.track_stop(allowed, now);
         self.rechecks.ask(&checked, &mut self.rng, now);
 
         while let Some((to, message)) = self.rechecks.poll_message() {
@@ -76,7 +76,9 @@ impl Seating<'_> {
                 is_refused: member.is_some_and(|member| Notes::of(member).refusal.is_some()),
                 has_failing_check: member.is_some_and(check_results::has_failing_check),
                 is_certain: !has_data || policy.has_certain_copy(&seat.holder),
-                going: seat.going.or(is_retiring.then_some(Going::Permanently)),
+                planned_stop: seat
+                    .planned_stop
+                    .or(is_retiring.then_some(PlannedStop::Permanent)),
             }
         };
         Copies {
@@ -87,12 +89,16 @@ impl Seating<'_> {
     }
 
     /// Checks that this host may go. `is_undecided` is true while a ballot could still change its seat's mark.
-    pub(super) fn check_going(&self, going: Going, is_undecided: bool) -> Result<(), MustStay> {
+    pub(super) fn check_stop(
+        &self,
+        planned_stop: PlannedStop,
+        is_undecided: bool,
+    ) -> Result<(), MustStay> {
         let copies = self.copies();
-        self.check_gossip(&copies, going)?;
+        self.check_gossip(&copies, planned_stop)?;
 
         let is_awaited =
-            |holder: &&Holder| holder.id != self.me && !self.rechecks.allows_going(holder.id);
+            |holder: &&Holder| holder.id != self.me && !self.rechecks.allows_stop(holder.id);
         if self.may_have_copy()
             && let Some(holder) = copies.checked().find(is_awaited)
         {
@@ -104,18 +110,18 @@ impl Seating<'_> {
             });
         }
 
-        let needs_mark = copies.holder(self.me).is_some() && !self.hands_vote_over(going);
-        if needs_mark && (self.own_mark() < Some(going) || is_undecided) {
+        let needs_mark = copies.holder(self.me).is_some() && !self.hands_vote_over(planned_stop);
+        if needs_mark && (self.own_mark() < Some(planned_stop) || is_undecided) {
             return Err(MustStay::Agreeing);
         }
         Ok(())
     }
 
     /// Checks that this host may go according to the results that the others have last announced.
-    fn check_gossip(&self, copies: &Copies, going: Going) -> Result<(), MustStay> {
+    fn check_gossip(&self, copies: &Copies, planned_stop: PlannedStop) -> Result<(), MustStay> {
         match copies.holder(self.me) {
-            Some(_) if self.hands_vote_over(going) => Ok(()),
-            Some(own) => copies.check_going(own, going),
+            Some(_) if self.hands_vote_over(planned_stop) => Ok(()),
+            Some(own) => copies.check_stop(own, planned_stop),
             None => {
                 let mut holders = copies.holders.iter();
                 let has_other_copy = holders.any(|holder| holder.is_live && holder.is_certain);
@@ -130,28 +136,30 @@ impl Seating<'_> {
 
     /// Returns true if this host is certain to leave permanently.
     pub(super) fn is_retiring(&self) -> bool {
-        let is_wanted = self.going == Some(Going::Permanently);
+        let is_wanted = self.planned_stop == Some(PlannedStop::Permanent);
         match self.seats.entry_of(self.me) {
             Some(seat) => {
-                is_wanted && (seat.going == self.going || self.hands_vote_over(Going::Permanently))
+                is_wanted
+                    && (seat.planned_stop == self.planned_stop
+                        || self.hands_vote_over(PlannedStop::Permanent))
             }
-            None => is_wanted && self.check_going(Going::Permanently, false).is_ok(),
+            None => is_wanted && self.check_stop(PlannedStop::Permanent, false).is_ok(),
         }
     }
 
     /// Returns the mark that this host's seat should have.
-    pub(super) fn wanted_mark(&self, now: Instant) -> Option<Going> {
+    pub(super) fn wanted_mark(&self, now: Instant) -> Option<PlannedStop> {
         let mark = self.own_mark();
-        if self.going > mark {
-            let going = self.going?;
-            let is_allowed = self.check_going(going, false) == Err(MustStay::Agreeing);
-            return if is_allowed { self.going } else { mark };
+        if self.planned_stop > mark {
+            let planned_stop = self.planned_stop?;
+            let is_allowed = self.check_stop(planned_stop, false) == Err(MustStay::Agreeing);
+            return if is_allowed { self.planned_stop } else { mark };
         }
 
         if self.mark_kept_until(now).is_some() {
             mark
         } else {
-            self.going
+            self.planned_stop
         }
     }
 
@@ -167,13 +175,15 @@ impl Seating<'_> {
             || self.view.bootstrap.has_report_about(self.view.cluster.id)
     }
 
-    fn own_mark(&self) -> Option<Going> {
-        self.seats.entry_of(self.me)?.going
+    fn own_mark(&self) -> Option<PlannedStop> {
+        self.seats.entry_of(self.me)?.planned_stop
     }
 
     /// Without data, `--replace-voters` saves the quorum by a handover or a new list, so the host need not wait.
-    fn hands_vote_over(&self, going: Going) -> bool {
+    fn hands_vote_over(&self, planned_stop: PlannedStop) -> bool {
         let me = self.view.membership.members.get(&self.me);
-        going == Going::Permanently && !self.has_had_data() && me.is_some_and(replaces_voters)
+        planned_stop == PlannedStop::Permanent
+            && !self.has_had_data()
+            && me.is_some_and(replaces_voters)
     }
 }

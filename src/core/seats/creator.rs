@@ -5,8 +5,8 @@
 //! Afterwards, only an operator can name a creator. `model_check/data` checks these rules.
 
 use super::{
-    content::{Content, LocalData, LocalServer},
-    seats::{Creation, Seat, Seats},
+    copy_state::{CopyState, LocalData, LocalServer},
+    seat_list::{Creation, Seat, Seats},
     voter_list::Voters,
 };
 use crate::node::NodeId;
@@ -64,17 +64,17 @@ impl CreatorFacts<'_> {
             return Verdict::Join;
         }
 
-        let content = self.own_content();
-        if content != Content::Lost && self.may_create() {
+        let copy_state = self.own_copy_state();
+        if copy_state != CopyState::Lost && self.may_create() {
             return Verdict::Create;
         }
         if self.may_appoint() {
             return Verdict::Apply;
         }
         if self.full_voter.is_some() {
-            return match content {
-                Content::Lost => Verdict::Renumber,
-                Content::Unknown | Content::Empty | Content::Joining | Content::Full => {
+            return match copy_state {
+                CopyState::Lost => Verdict::Renumber,
+                CopyState::Unknown | CopyState::Empty | CopyState::Joining | CopyState::Full => {
                     Verdict::Join
                 }
             };
@@ -83,7 +83,7 @@ impl CreatorFacts<'_> {
         // Servers that make plain requests may run without ever reporting, and must be able to restart.
         let may_have_run =
             self.server.was_answered || self.pending_creator().is_some() || self.may_have_data();
-        if asker != Asker::Launcher && may_have_run && content != Content::Lost {
+        if asker != Asker::Launcher && may_have_run && copy_state != CopyState::Lost {
             return Verdict::Join;
         }
         self.obstacle()
@@ -116,14 +116,18 @@ impl CreatorFacts<'_> {
     pub(super) fn silent_seats(&self) -> impl Iterator<Item = NodeId> {
         let silent = self
             .remaining_seats()
-            .filter(|seat| seat.content != Content::Empty);
+            .filter(|seat| seat.copy_state != CopyState::Empty);
         silent.map(|seat| seat.holder)
     }
 
     /// Returns a holder whose server may have copied the data, but has not reported that.
     pub(super) fn joiner(&self) -> Option<NodeId> {
         let mut seats = self.remaining_seats();
-        Some(seats.find(|seat| seat.content == Content::Joining)?.holder)
+        Some(
+            seats
+                .find(|seat| seat.copy_state == CopyState::Joining)?
+                .holder,
+        )
     }
 
     /// Returns the number of lower seats, which come first in the choice of the creator.
@@ -192,12 +196,14 @@ impl CreatorFacts<'_> {
     /// Returns the creator of seats that were stored without their contents. It may have created the cluster without a ballot.
     fn unknown_creator(&self) -> Option<NodeId> {
         let seat = self.seats.entry_of(self.seats.creation.creator?)?;
-        (seat.content == Content::Unknown).then_some(seat.holder)
+        (seat.copy_state == CopyState::Unknown).then_some(seat.holder)
     }
 
-    fn own_content(&self) -> Content {
+    fn own_copy_state(&self) -> CopyState {
         let seat = self.seats.entry_of(self.me);
-        seat.map_or(Content::Unknown, |seat| seat.content.after(self.server))
+        seat.map_or(CopyState::Unknown, |seat| {
+            seat.copy_state.after(self.server)
+        })
     }
 
     fn remaining_seats(&self) -> impl Iterator<Item = &Seat> {

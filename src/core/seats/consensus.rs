@@ -12,7 +12,7 @@ use minicbor::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    seats::Seats,
+    seat_list::Seats,
     voter_list::{INDEX_LEAP, VoterList, Voters},
 };
 use crate::node::NodeId;

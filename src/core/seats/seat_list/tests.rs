@@ -1,7 +1,7 @@
 //! Tests how the seats follow the list of voters.
 
 use super::*;
-use crate::succession::{
+use crate::seats::{
     announcement::{decode_seats, encode_seats},
     consensus::{Consensus, DurableState},
 };
@@ -72,8 +72,8 @@ fn seat_is_reserved_for_its_heir_between_the_two_ballots() {
     assert_eq!(holders(&seats), [Some(1), Some(9), Some(3)]);
     assert_eq!(ordinals(&seats), [1, 2, 3]);
     assert_eq!(
-        (seats.entries[1].content, seats.entries[1].ip),
-        (Content::Full, Some(ip(9)))
+        (seats.entries[1].copy_state, seats.entries[1].ip),
+        (CopyState::Full, Some(ip(9)))
     );
 }
 
@@ -110,7 +110,7 @@ fn seat_remembers_its_data_through_empty_holders() {
         (ordinals(&seats), formers(&seats)),
         (vec![1, 5, 3], vec![None, Some(2), None])
     );
-    assert_eq!(seats.entries[1].content, Content::Unknown);
+    assert_eq!(seats.entries[1].copy_state, CopyState::Unknown);
 
     seats.give_back(id(5), 2);
 
@@ -118,13 +118,13 @@ fn seat_remembers_its_data_through_empty_holders() {
         (ordinals(&seats), formers(&seats)),
         (vec![1, 2, 3], vec![None; 3])
     );
-    assert_eq!(seats.entries[1].content, Content::Full);
+    assert_eq!(seats.entries[1].copy_state, CopyState::Full);
 }
 
 #[test]
 fn seat_remembers_a_joining_server_only_if_there_was_data_to_copy() {
     for (mut seats, expected) in [(founded([1, 2, 3]), None), (filled([1, 2, 3]), Some(2))] {
-        seats.entries[1].content = Content::Empty;
+        seats.entries[1].copy_state = CopyState::Empty;
 
         assert_eq!(change(&seats, &[1, 3], 3).entries[1].former, expected);
     }
@@ -145,8 +145,8 @@ fn report_of_an_earlier_release_makes_a_seat_remember_its_data() {
 #[test]
 fn holders_of_swapped_volumes_swap_their_seats() {
     let mut seats = filled([1, 2, 3]);
-    seats.entries[0].content = Content::Lost;
-    seats.entries[1].content = Content::Lost;
+    seats.entries[0].copy_state = CopyState::Lost;
+    seats.entries[1].copy_state = CopyState::Lost;
 
     seats.give_back(id(1), 2);
     seats.give_back(id(2), 1);
@@ -162,7 +162,7 @@ fn holders_of_swapped_volumes_swap_their_seats() {
 #[test]
 fn holder_that_has_lost_its_data_becomes_a_new_member_in_its_seat() {
     let mut seats = filled([1, 2, 3]);
-    seats.entries[1].content = Content::Lost;
+    seats.entries[1].copy_state = CopyState::Lost;
 
     seats.renumber(id(2));
 
@@ -170,7 +170,7 @@ fn holder_that_has_lost_its_data_becomes_a_new_member_in_its_seat() {
         (ordinals(&seats), formers(&seats)),
         (vec![1, 4, 3], vec![None, Some(2), None])
     );
-    assert_eq!(seats.entries[1].content, Content::Empty);
+    assert_eq!(seats.entries[1].copy_state, CopyState::Empty);
 }
 
 #[test]
@@ -181,7 +181,7 @@ fn operators_creator_leaves_no_seat_for_earlier_data() {
 
     assert_eq!(formers(&seats), [None; 3]);
     assert_eq!(ordinals(&seats), [4, 5, 6]);
-    assert_eq!(seats.entries[2].content, Content::Empty);
+    assert_eq!(seats.entries[2].copy_state, CopyState::Empty);
     assert_eq!(
         (seats.creation.creator, seats.creation.is_forced),
         (Some(id(3)), true)
@@ -207,7 +207,7 @@ fn seats_with_contents_are_better_than_the_same_without() {
 #[test]
 fn tag_has_the_contents() {
     let mut seats = change(&change(&filled([1, 2, 3]), &[2, 3], 3), &[2, 3, 4], 3);
-    seats.entries[2].content = Content::Lost;
+    seats.entries[2].copy_state = CopyState::Lost;
     let list = list(2, &[2, 3, 4]);
 
     let tag = encode_seats(&seats, &list);
@@ -366,7 +366,7 @@ fn founded(founders: [u8; 3]) -> Seats {
 fn filled(founders: [u8; 3]) -> Seats {
     let mut seats = founded(founders);
     for seat in &mut seats.entries {
-        seat.content = Content::Full;
+        seat.copy_state = CopyState::Full;
     }
     seats
 }

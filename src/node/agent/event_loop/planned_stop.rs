@@ -2,19 +2,19 @@
 
 use std::time::Instant;
 
-use chronik_core::{machine::Machine, succession::Going};
+use chronik_core::{machine::Machine, seats::PlannedStop};
 
 use crate::handle::LoopChannels;
 
 /// Passes the other tasks' requests to the state machine, and the local checks that have passed.
 pub(super) fn pass_requests(machine: &mut Machine, channels: &LoopChannels, now: Instant) {
-    let going = if *channels.is_retiring.borrow() {
-        Some(Going::Permanently)
+    let planned_stop = if *channels.is_retiring.borrow() {
+        Some(PlannedStop::Permanent)
     } else {
         let turn = *channels.seat_turn.borrow();
-        turn.is_wanted.then_some(Going::Temporarily)
+        turn.is_wanted.then_some(PlannedStop::Temporary)
     };
-    machine.set_going(going);
+    machine.set_planned_stop(planned_stop);
 
     if let Some(at) = *channels.recheck_requested.borrow() {
         machine.request_recheck(at, now);

@@ -14,13 +14,15 @@ use crate::{bootstrap::DisplayList, node::NodeId};
 )]
 #[serde(rename_all = "snake_case")]
 #[cbor(index_only)]
-pub enum Going {
+pub enum PlannedStop {
     /// It returns with its data.
     #[n(0)]
-    Temporarily,
+    #[serde(rename = "temporarily")]
+    Temporary,
     /// Another host takes its seat.
     #[n(1)]
-    Permanently,
+    #[serde(rename = "permanently")]
+    Permanent,
 }
 
 /// Why a host may not go now.
@@ -91,7 +93,7 @@ pub struct Holder {
     pub has_failing_check: bool,
     /// True if a check with the option `copy` shows that its copy is complete.
     pub is_certain: bool,
-    pub going: Option<Going>,
+    pub planned_stop: Option<PlannedStop>,
 }
 
 /// The copies of the data in the seats.
@@ -109,13 +111,13 @@ impl Copies {
     ///
     /// # Errors
     /// Fails with the first reason for it to stay.
-    pub fn check_going(&self, host: &Holder, going: Going) -> Result<(), MustStay> {
+    pub fn check_stop(&self, host: &Holder, planned_stop: PlannedStop) -> Result<(), MustStay> {
         let others = || self.holders.iter().filter(|other| other.id != host.id);
 
         // A host returns from its turn, so the turn is the reason to wait.
-        let staying = others().filter(|other| match other.going {
+        let staying = others().filter(|other| match other.planned_stop {
             None => other.is_live,
-            Some(going) => going == Going::Temporarily,
+            Some(planned_stop) => planned_stop == PlannedStop::Temporary,
         });
         if staying.count() <= self.holders.len() / 2 {
             return Err(MustStay::QuorumNeeded);
@@ -128,10 +130,10 @@ impl Copies {
         }
 
         if let Some(gap) = self.gap(host.id) {
-            self.check_gap(host, going, gap)?;
+            self.check_gap(host, planned_stop, gap)?;
         }
         let certain = others().filter(|other| other.is_certain).count();
-        if going == Going::Permanently && certain <= self.wanted / 2 {
+        if planned_stop == PlannedStop::Permanent && certain <= self.wanted / 2 {
             let unchecked = others().filter(|other| other.is_complete() && !other.is_certain);
             let names = unchecked.map(|other| other.name.clone());
             return Err(MustStay::CopiesUnchecked(DisplayList(names.collect())));
@@ -140,7 +142,12 @@ impl Copies {
     }
 
     /// Checks that the full holder `host` may go although another seat has no complete copy.
-    fn check_gap(&self, host: &Holder, going: Going, gap: Incomplete) -> Result<(), MustStay> {
+    fn check_gap(
+        &self,
+        host: &Holder,
+        planned_stop: PlannedStop,
+        gap: Incomplete,
+    ) -> Result<(), MustStay> {
         let others = || self.holders.iter().filter(|other| other.id != host.id);
 
         if !others().any(|other| other.is_live && other.is_reported) {
@@ -150,7 +157,7 @@ impl Copies {
             return Err(MustStay::CopyNeeded(gap));
         }
         let is_seat_being_filled = matches!(gap, Incomplete::Vacancy | Incomplete::Empty(_));
-        if is_seat_being_filled && going == Going::Permanently {
+        if is_seat_being_filled && planned_stop == PlannedStop::Permanent {
             return Err(MustStay::OtherGoing(gap));
         }
         Ok(())
@@ -196,7 +203,9 @@ impl Copies {
             return None;
         }
 
-        let staying = self.complete().filter(|holder| holder.going.is_none());
+        let staying = self
+            .complete()
+            .filter(|holder| holder.planned_stop.is_none());
         Some(staying.min_by_key(|holder| holder.ordinal)?.id)
     }
 }
@@ -222,9 +231,9 @@ impl Holder {
     }
 
     fn absence(&self) -> Option<Incomplete> {
-        Some(match self.going? {
-            Going::Temporarily => Incomplete::InTurn(self.name.clone()),
-            Going::Permanently => Incomplete::Leaving(self.name.clone()),
+        Some(match self.planned_stop? {
+            PlannedStop::Temporary => Incomplete::InTurn(self.name.clone()),
+            PlannedStop::Permanent => Incomplete::Leaving(self.name.clone()),
         })
     }
 }
@@ -279,8 +288,8 @@ mod tests {
             ),
         ] {
             let copies = copies(seats);
-            let results = [Going::Temporarily, Going::Permanently]
-                .map(|going| copies.check_going(&copies.holders[0], going));
+            let results = [PlannedStop::Temporary, PlannedStop::Permanent]
+                .map(|planned_stop| copies.check_stop(&copies.holders[0], planned_stop));
 
             assert_eq!(results, expected, "{seats}");
         }
@@ -313,9 +322,9 @@ mod tests {
             is_refused: state == 'r',
             has_failing_check: state == 'c',
             is_certain: state == '+',
-            going: match state {
-                't' => Some(Going::Temporarily),
-                'l' => Some(Going::Permanently),
+            planned_stop: match state {
+                't' => Some(PlannedStop::Temporary),
+                'l' => Some(PlannedStop::Permanent),
                 _ => None,
             },
         };

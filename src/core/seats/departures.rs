@@ -10,7 +10,7 @@ use std::{
 };
 
 use super::{
-    copies::Going,
+    copies::PlannedStop,
     evidence::{Consequence, Departure, Host},
     notes::Notes,
     policy::Policy,
@@ -106,8 +106,12 @@ pub(super) fn proof_of_departure(voter: NodeId, policy: &Policy<'_>) -> Option<D
     if policy.is_live(&voter) {
         return is_retiring.then_some(Departure::Retired);
     }
-    let mark = policy.seats.entry_of(voter).and_then(|seat| seat.going);
-    let retired = (is_retiring || mark == Some(Going::Permanently)).then_some(Departure::Retired);
+    let mark = policy
+        .seats
+        .entry_of(voter)
+        .and_then(|seat| seat.planned_stop);
+    let retired =
+        (is_retiring || mark == Some(PlannedStop::Permanent)).then_some(Departure::Retired);
 
     // The voters keep this evidence for each other, through their restarts and after the cloud has dropped the instance.
     let remembered = policy

@@ -3,10 +3,10 @@
 use std::time::Instant;
 
 use super::{
-    content::Content,
+    copy_state::CopyState,
     creator::{Asker, CreatorFacts, Verdict},
     peers::Seating,
-    seats::{Hosts, Seats},
+    seat_list::{Hosts, Seats},
     voter_list::{VoterList, Voters},
 };
 use crate::{bootstrap::DataLoss, node::NodeId};
@@ -41,14 +41,14 @@ impl CreatorFacts<'_> {
 
         let is_creating = requests.is_creating && seats.creation.creator == Some(self.me);
         if let Some(seat) = seats.entry_mut(self.me) {
-            let content = if is_creating {
-                Content::Full
+            let copy_state = if is_creating {
+                CopyState::Full
             } else {
-                seat.content.after(self.server)
+                seat.copy_state.after(self.server)
             };
-            if content != seat.content {
-                seat.content = content;
-                seat.former.take_if(|_former| content == Content::Full);
+            if copy_state != seat.copy_state {
+                seat.copy_state = copy_state;
+                seat.former.take_if(|_former| copy_state == CopyState::Full);
                 return 0;
             }
         }
@@ -138,8 +138,8 @@ impl Seating<'_> {
 
         let mark = self.wanted_mark(now);
         match seats.entry_mut(self.me) {
-            Some(seat) if seat.going != mark => {
-                seat.going = mark;
+            Some(seat) if seat.planned_stop != mark => {
+                seat.planned_stop = mark;
                 0
             }
             Some(_) | None => turn,

@@ -9,10 +9,10 @@
 //!
 //! - `evidence` says what shows that a member is gone, and what that permits. `departures` applies it to the voters.
 //!   `intent`, `policy` and `schedule` choose the ballots.
-//! - `seats` orders and numbers the voters, `content` says which of them have data, and `heirs` returns data to its seat.
+//! - `seat_list` orders and numbers the voters, `copy_state` says which of them have data, and `heirs` returns data to its seat.
 //!   `creator` chooses the host that creates the server's cluster. `peers`, `seat_changes` and `data_problem` apply these
 //!   to one node's view.
-//! - `copies` says whether a host may go, `recheck` has the copies that stay checked again, and `going` marks its seat.
+//! - `copies` says whether a host may go, `recheck` has the copies that stay checked again, and `planned_stop` marks its seat.
 //! - `renewal` starts a new list without a live majority, from the inventories that `operator/cloud/inventory` takes.
 //!   `restart` does so on an operator's word, or if only the agents' state was lost.
 //! - `voter_hosts` remembers the current voters' instances, also if a server lists the voters.
@@ -23,13 +23,12 @@
 mod abandoned;
 mod announcement;
 mod consensus;
-mod content;
 mod copies;
+mod copy_state;
 mod creator;
 mod data_problem;
 mod departures;
 mod evidence;
-mod going;
 mod heirs;
 mod identity;
 mod inquiry;
@@ -40,13 +39,14 @@ mod list_state;
 mod model_check;
 mod notes;
 mod peers;
+mod planned_stop;
 mod policy;
 mod recheck;
 mod renewal;
 mod restart;
 mod schedule;
 mod seat_changes;
-mod seats;
+mod seat_list;
 mod server_requests;
 mod summary;
 mod view;
@@ -73,12 +73,12 @@ use self::{
     renewal::{Renewal, RenewalView},
     schedule::{BallotSchedule, Proposal},
     seat_changes::LATER_TURN,
-    seats::Seats,
+    seat_list::Seats,
     voter_list::{VoterList, Voters},
 };
 pub use self::{
     announcement::{announced_ip, announced_voters},
-    copies::{Copies, Going, Holder, Incomplete, MustStay},
+    copies::{Copies, Holder, Incomplete, MustStay, PlannedStop},
     creator::Asker,
     data_problem::DataProblem,
     evidence::{Consequence, Departure, Host, digest},
@@ -797,7 +797,7 @@ impl Succession {
             policy,
             intent: &self.intent.server,
             presented: self.presented,
-            going: self.intent.going,
+            planned_stop: self.intent.planned_stop,
             rechecks: &self.rechecks,
             view,
         })
@@ -1182,7 +1182,7 @@ impl Succession {
         // later, would have to carry out that outdated change.
         let state = self.consensus()?.state();
         let needs_decided_seat =
-            self.intent.going.is_some() || self.intent.server.joins_as.is_some();
+            self.intent.planned_stop.is_some() || self.intent.server.joins_as.is_some();
         let awaits_end_of_ballot = needs_decided_seat && self.is_undecided();
         let has_open_vote = state.accepted.is_some() || awaits_end_of_ballot;
         let turn = seating

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use super::{content::Content, creator::Verdict, notes::Notes, peers::Seating};
+use super::{copy_state::CopyState, creator::Verdict, notes::Notes, peers::Seating};
 
 /// Why the seats do not all have their data. Each string is a host's name.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -114,7 +114,7 @@ impl Seating<'_> {
             .seats
             .entries
             .iter()
-            .filter(|seat| matches!(seat.content, Content::Full | Content::Lost));
+            .filter(|seat| matches!(seat.copy_state, CopyState::Full | CopyState::Lost));
         let only_holder = used
             .next()
             .map(|seat| seat.holder)
