@@ -2,6 +2,7 @@
 
 mod cluster;
 mod seats;
+mod transcript;
 mod trust;
 mod voter_hosts;
 

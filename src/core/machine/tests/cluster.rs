@@ -1,14 +1,14 @@
 //! Connects a few machines without delay or loss, and writes down what they answer about their seats.
 
-use std::{collections::BTreeMap, fmt::Display};
+use std::collections::BTreeMap;
 
-use super::*;
+use super::{
+    transcript::{self, describe, describe_roster, describe_start, outcome},
+    *,
+};
 use crate::{
     bootstrap::DataLoss,
-    seats::{
-        Asker, DataIdentity, NoPeers, PeerStatus, Peers, PlannedStop, RecordAs, SeatReport,
-        SeatsVersion,
-    },
+    seats::{Asker, DataIdentity, NoPeers, Peers, PlannedStop, RecordAs, SeatReport, SeatsVersion},
 };
 
 /// Time in which every ballot ends, and a stopped agent is declared failed and can be replaced.
@@ -84,7 +84,8 @@ impl Agents {
 
     pub(super) fn ask(&mut self, agent: u8, asker: Asker) {
         let answer = self.after_ballot(agent, |machine, now| machine.ask_for_peers(asker, now));
-        self.note(format!("{agent} asks as {asker:?}: {}", describe(answer)));
+        let request = transcript::request(asker);
+        self.note(format!("{agent} {request}: {}", describe(answer)));
     }
 
     /// Requests `/v1/bootstrap`, as a server without a seat does.
@@ -101,15 +102,12 @@ impl Agents {
                 machine.ask_for_peers(Asker::Launcher, now)
             })
         });
-        self.note(format!("{agent} reports {data:?}: {}", describe(answer)));
+        self.note(format!("{agent} reports {data}: {}", describe(answer)));
     }
 
     pub(super) fn report_without_asking(&mut self, agent: u8, data: Data) {
         let result = self.record_report(agent, data);
-        self.note(format!(
-            "{agent} only reports {data:?}: {}",
-            outcome(result)
-        ));
+        self.note(format!("{agent} only reports {data}: {}", outcome(result)));
     }
 
     /// Sends a report once, and does not repeat it after the ballot.
@@ -117,7 +115,7 @@ impl Agents {
         let report = self.seat_report(agent, data);
         let now = self.now;
         let result = self.machine(agent).check_report(report, now);
-        self.note(format!("{agent} abandons {data:?}: {}", outcome(result)));
+        self.note(format!("{agent} abandons {data}: {}", outcome(result)));
     }
 
     pub(super) fn refuse_directory(&mut self, agent: u8) {
@@ -129,12 +127,17 @@ impl Agents {
         let now = self.now;
         let result = self.machine(agent).order_creation(loss, now);
         let result = outcome(result);
-        self.note(format!("{agent} is to create, loss {loss:?}: {result}"));
+        let flag = match loss {
+            DataLoss::Allowed => " --i-will-lose-data",
+            DataLoss::Refused => "",
+        };
+        self.note(format!("{agent} runs `bootstrap create{flag}`: {result}"));
     }
 
     pub(super) fn set_planned_stop(&mut self, agent: u8, planned_stop: Option<PlannedStop>) {
         self.machine(agent).set_planned_stop(planned_stop);
-        self.settle(format!("{agent} goes {planned_stop:?}"));
+        let plan = planned_stop.map_or("stay", transcript::stop);
+        self.settle(format!("{agent} wants to {plan}"));
     }
 
     pub(super) fn hand_over(&mut self, agent: u8) {
@@ -156,7 +159,8 @@ impl Agents {
     pub(super) fn renew(&mut self, agent: u8) {
         let now = self.now;
         let result = self.machine(agent).renew_voters(now);
-        self.settle(format!("{agent} renews: {result:?}"));
+        let result = result.map_or_else(|error| error.to_string(), |it| format!("renewed {it}"));
+        self.settle(format!("{agent} renews: {result}"));
     }
 
     pub(super) fn list_hosts(&mut self, hosts: &[u8]) {
@@ -169,7 +173,7 @@ impl Agents {
     pub(super) fn announce(&mut self, agent: u8, tag: ReservedTag, value: Option<&str>) {
         let now = self.now;
         self.machine(agent).set_tag(tag, value, now);
-        self.settle(format!("{agent} announces {value:?}"));
+        self.settle(format!("{agent} announces {}", value.unwrap_or("nothing")));
     }
 
     pub(super) fn roster(&self, agent: u8) -> &Roster {
@@ -373,7 +377,12 @@ impl Agents {
                 format!("{fact} (on {agents:?})")
             }
         });
-        let state = Vec::from_iter(state);
+        let mut state = Vec::from_iter(state);
+        for (agent, machine) in &mut self.running {
+            let peers = machine.ask_for_peers(Asker::Observer, self.now);
+            let start = describe_start(&machine.bootstrap_status().decision, peers);
+            state.push(format!("start of {agent}: {start}"));
+        }
 
         let mut text = step + "\n";
         let is_initial = |fact: &str| self.shown.is_empty() && fact.ends_with(": -");
@@ -385,7 +394,7 @@ impl Agents {
         self.shown = state;
 
         for agent in self.records.keys() {
-            text = text.replace(&format!("{:?}", id(*agent)), &agent.to_string());
+            text = text.replace(&id(*agent).to_string(), &agent.to_string());
         }
         for cluster in self
             .running
@@ -460,72 +469,4 @@ impl Agents {
     fn machine_at(&mut self, addr: SocketAddr) -> Option<&mut Machine> {
         self.running.values_mut().find(|it| it.me().addr() == addr)
     }
-}
-
-fn describe(answer: Result<Peers, NoPeers>) -> String {
-    match answer {
-        Ok(peers) => {
-            let verb = if peers.create { "create" } else { "join" };
-            format!("{verb} in seat {} as #{}", peers.seat, peers.ordinal)
-        }
-        Err(reason) if reason.is_final() => format!("refused, {reason}"),
-        Err(reason) => format!("not yet, {reason}"),
-    }
-}
-
-fn outcome<T>(result: Result<T, impl Display>) -> String {
-    result.map_or_else(|error| error.to_string(), |_| "accepted".to_owned())
-}
-
-fn describe_roster(roster: &Roster) -> Vec<String> {
-    let list = &roster.list;
-    let seats = list.peers.iter().map(|peer| {
-        let status = match peer.status {
-            PeerStatus::Alive => "",
-            PeerStatus::Down => " down",
-            PeerStatus::Gone => " gone",
-        };
-        let data = if peer.has_data { " full" } else { "" };
-        format!("{} #{}{data}{status}", peer.name, peer.ordinal)
-    });
-    let holders = || list.copies.holders.iter();
-    let marks = holders().filter_map(|it| Some(format!("{} {:?}", it.name, it.planned_stop?)));
-    let faults = holders().filter_map(|it| Some(it.fault()?.to_string()));
-    let flags = [
-        (list.lacks_majority, "lacks a majority"),
-        (list.is_restarted, "restarted"),
-        (list.restarted_at.is_some(), "seen to restart"),
-        (
-            roster.successors.as_ref().is_some_and(|it| it.has_creator),
-            "successors with a creator",
-        ),
-    ];
-    let flags = flags.iter().filter(|(is_set, _)| *is_set);
-
-    vec![
-        fact("seats", seats),
-        fact("voters", holders().map(|it| format!("{:?}", it.id))),
-        fact("list", flags.map(|(_, text)| (*text).to_owned())),
-        fact("problem", list.data_problem.iter().map(debug)),
-        fact("incomplete", faults),
-        fact("last copies", list.last_copies.iter().map(debug)),
-        fact("refused", list.refused_data.iter().map(debug)),
-        fact("gone", list.gone.iter().map(debug)),
-        fact("heirs", list.awaited_heirs.iter().map(debug)),
-        fact("marks", marks),
-        fact("may go", list.planned_stop.iter().map(debug)),
-    ]
-}
-
-fn fact(name: &str, values: impl Iterator<Item = String>) -> String {
-    let values = Vec::from_iter(values);
-    if values.is_empty() {
-        format!("{name}: -")
-    } else {
-        format!("{name}: {}", values.join(", "))
-    }
-}
-
-fn debug(value: impl std::fmt::Debug) -> String {
-    format!("{value:?}")
 }
