@@ -48,6 +48,7 @@ use crate::{
 use decision::{
     DecisionOutcome,
     all_founders_empty_check::EmptyDataCheck,
+    cluster_selection::Selection,
     expired_history::AbsenceCheck,
     inputs::DecisionInputs,
     moved_data::{self, MovedData},
@@ -134,7 +135,8 @@ pub struct Bootstrap {
     wait_reasons: Vec<Reason>,
     /// A reason from the backup store to start no ballot, to cast no vote in a peer's, and not to start the server.
     hold: Option<Reason>,
-    /// The latest decision for the local server, with its cluster and warnings.
+    selection: Selection,
+    /// The latest decision for the local server, with its warnings.
     outcome: DecisionOutcome,
 }
 
@@ -147,11 +149,13 @@ impl Bootstrap {
         // result counts as saved, and reaches the disk only with the next save. Until then, a restart switches again.
         let record = record.with_cluster_name(&config.cluster_name, config.directive_scope);
         let inputs = DecisionInputs::new(config, me);
+        let selection = Selection::of(&record, &inputs);
 
         let mut bootstrap = Self {
             timers: BootstrapTimers::new(me, inputs.config().timing, rng),
             outbox: Outbox::new(inputs.config().cluster_name.clone(), record.clone()),
-            outcome: DecisionOutcome::decide(&record, &inputs, &[]),
+            outcome: DecisionOutcome::decide(&record, &inputs, selection.cluster.as_ref(), &[]),
+            selection,
             rollback_guard: RollbackGuard::new(&record),
             absence_check: AbsenceCheck::new(&record, &inputs),
             expiry: Expiry::default(),
@@ -750,13 +754,13 @@ impl Bootstrap {
 
     /// Returns, for each server that holds data of this node's cluster, the id of its agent.
     pub fn holders(&self) -> &BTreeMap<ServerId, NodeId> {
-        &self.outcome.holders
+        &self.selection.holders
     }
 
     /// Returns the cluster that this node belongs to, according to the state saved on disk. The agent gossips this
     /// cluster's id, the version of its voter list, and whether it is running.
     pub fn cluster(&self) -> Option<&Cluster> {
-        self.outcome.cluster.as_ref()
+        self.selection.cluster.as_ref()
     }
 
     /// Returns the ids of the present and former clusters in the replicated state.
@@ -972,7 +976,7 @@ impl Bootstrap {
         self.paxos
             .replicated_state()
             .initial_configs
-            .get(&self.outcome.cluster.as_ref()?.id)
+            .get(&self.selection.cluster.as_ref()?.id)
     }
 
     /// Returns a hash of the saved bootstrap state that agents replicate to each other, so that peers can detect

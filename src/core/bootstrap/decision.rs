@@ -17,7 +17,7 @@ pub(crate) mod rollback_guard;
 pub(crate) mod snapshot_restore;
 pub(crate) mod successors;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::{
     cluster::{
@@ -42,17 +42,12 @@ use reason::{
     list_format::{DisplayList, Founders, UnmatchedVoters},
 };
 
-/// The instruction for the local server (such as wait, bootstrap or join), together with the cluster that it refers to
-/// and any warnings.
+/// The instruction for the local server (such as wait, bootstrap or join), with any warnings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct DecisionOutcome {
     pub(super) decision: Decision,
-    /// The cluster that this node has selected as its own, if any.
-    pub(super) cluster: Option<Cluster>,
     /// Warnings that need attention but do not prevent the server from acting on the decision.
     pub(super) warnings: Vec<Reason>,
-    /// Maps the id of each server that holds data of this node's cluster to the node id of that server's agent.
-    pub(super) holders: BTreeMap<ServerId, NodeId>,
 }
 
 /// The inputs from which a decision is computed.
@@ -68,6 +63,7 @@ impl DecisionOutcome {
     pub(super) fn decide(
         saved: &BootstrapRecord,
         inputs: &DecisionInputs,
+        cluster: Option<&Cluster>,
         waiting: &[Reason],
     ) -> Self {
         let active = saved.active_clusters();
@@ -76,29 +72,16 @@ impl DecisionOutcome {
             inputs,
             active: &active,
         };
-        let is_alive = |id| inputs.is_alive(id);
 
-        let selected = context.select_cluster();
-        let cluster = selected.and_then(|id| active.cluster(id, &is_alive));
-        // This maps each server that has data of the selected cluster to its agent.
-        let holders = selected
-            .map(|id| active.holders(id, &is_alive))
-            .unwrap_or_default();
-
-        let decision = context.decision(selected, cluster.as_ref(), waiting);
+        let decision = context.decision(cluster, waiting);
         let warnings = match &decision {
             Decision::Wait { .. } | Decision::Conflict(_) => Vec::new(),
             Decision::Bootstrap(_) | Decision::Resume(_) | Decision::Join(_) => {
-                context.warnings(&decision, cluster.as_ref())
+                context.warnings(&decision, cluster)
             }
         };
 
-        Self {
-            decision,
-            cluster,
-            warnings,
-            holders,
-        }
+        Self { decision, warnings }
     }
 
     /// Replaces the decision with `wait`, and drops the warnings that accompanied it.
@@ -130,12 +113,7 @@ impl Group {
 impl DecisionContext<'_> {
     /// Returns the decision for the local server. A quarantine, a conflict or a pending override comes before any
     /// decision about the selected cluster.
-    fn decision(
-        &self,
-        selected: Option<ClusterId>,
-        cluster: Option<&Cluster>,
-        waiting: &[Reason],
-    ) -> Decision {
+    fn decision(&self, cluster: Option<&Cluster>, waiting: &[Reason]) -> Decision {
         // A quarantine fault means that the agent's state may be a copy of another node's.
         if let Some(fault) = self.inputs.fault()
             && fault.is_quarantine_fault()
@@ -147,7 +125,7 @@ impl DecisionContext<'_> {
         // and another of those members has not. It is reported instead of a split brain, but not instead of a duplicate
         // node id.
         let has_pending_override = self.saved.pending_override().is_some();
-        if let Some(conflict) = self.conflict(selected)
+        if let Some(conflict) = self.conflict(cluster.map(|cluster| cluster.id))
             && (conflict.duplicate.is_some() || !has_pending_override)
         {
             return Decision::Conflict(conflict);

@@ -1,6 +1,9 @@
 //! Determines which cluster the local server belongs to, even if several clusters are active.
 
-use std::{collections::BTreeSet, net::SocketAddr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+};
 
 use super::{DecisionContext, inputs::DecisionInputs, rollback_guard};
 use crate::{
@@ -8,6 +11,7 @@ use crate::{
         cluster::{
             Cluster,
             initial_config::{ClusterId, InitialConfig},
+            server_id::ServerId,
         },
         config::BootstrapPolicy,
         operator::override_proposal,
@@ -16,6 +20,28 @@ use crate::{
     },
     node::NodeId,
 };
+
+/// This node's cluster.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Selection {
+    pub(crate) cluster: Option<Cluster>,
+    /// Maps the id of each server that holds data of that cluster to the node id of that server's agent.
+    pub(crate) holders: BTreeMap<ServerId, NodeId>,
+}
+
+impl Selection {
+    pub(crate) fn of(saved: &BootstrapRecord, inputs: &DecisionInputs) -> Self {
+        let active = saved.active_clusters();
+        let is_alive = |id| inputs.is_alive(id);
+        match select_own_cluster(saved, inputs, &active) {
+            Some(id) => Self {
+                cluster: active.cluster(id, &is_alive),
+                holders: active.holders(id, &is_alive),
+            },
+            None => Self::default(),
+        }
+    }
+}
 
 /// Returns the cluster that this node selects as its own, or `None` if there is none or the choice is ambiguous.
 pub(crate) fn select_own_cluster(

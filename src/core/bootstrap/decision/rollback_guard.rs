@@ -232,12 +232,13 @@ impl RollbackGuard {
     pub(crate) fn restrict(
         &self,
         outcome: &mut DecisionOutcome,
+        cluster: Option<&Cluster>,
         saved: &BootstrapRecord,
         inputs: &DecisionInputs,
     ) {
         let starts_server = outcome.decision.group().is_some();
         if starts_server
-            && let Some(cluster) = &outcome.cluster
+            && let Some(cluster) = cluster
             && let Some(reason) = self.wait_reason(&with_witnesses(cluster, inputs), saved, inputs)
         {
             outcome.replace_with_wait(vec![reason]);

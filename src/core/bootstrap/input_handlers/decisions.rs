@@ -5,7 +5,9 @@ use std::time::Instant;
 use crate::bootstrap::{
     Bootstrap,
     decision::{
-        DecisionOutcome, data_identity, expired_history,
+        DecisionOutcome,
+        cluster_selection::Selection,
+        data_identity, expired_history,
         reason::{Reason, wait_cause::WaitCause},
     },
     expiry::KEPT_REPORTS,
@@ -159,7 +161,8 @@ impl Bootstrap {
         } else {
             &self.wait_reasons
         };
-        self.outcome = DecisionOutcome::decide(record, &self.inputs, waiting);
+        self.selection = Selection::of(record, &self.inputs);
+        self.outcome = DecisionOutcome::decide(record, &self.inputs, self.cluster(), waiting);
 
         // If the voter list lacks this node, note whether its server is empty. That later identifies a readmission.
         let me = self.inputs.own_entry().id;
@@ -184,8 +187,12 @@ impl Bootstrap {
         if is_in_memory || self.is_durable() {
             self.rollback_guard.mark_durable();
         }
-        self.rollback_guard
-            .restrict(&mut self.outcome, record, &self.inputs);
+        self.rollback_guard.restrict(
+            &mut self.outcome,
+            self.selection.cluster.as_ref(),
+            record,
+            &self.inputs,
+        );
 
         // While writes fail, the server may only resume a cluster in which its start has already been saved.
         let starts_server = self.decision().group().is_some();

@@ -27,7 +27,7 @@ impl Bootstrap {
         // Requests are due at most every 300 ms in a round. `holds` asks the receivers to delay their servers' start.
         let requests = self.empty_data_check.poll_requests(now);
         if let Some(EmptyDataRequests { number, holds, to }) = requests
-            && let Some(cluster) = &self.outcome.cluster
+            && let Some(cluster) = &self.selection.cluster
         {
             let probe = EmptyDataProbe {
                 cluster_id: cluster.id,
@@ -98,7 +98,7 @@ impl Bootstrap {
         now: Instant,
     ) {
         // Without a cluster, no response is sent. The peer repeats its request.
-        let Some(cluster) = &self.outcome.cluster else {
+        let Some(cluster) = &self.selection.cluster else {
             return;
         };
 
@@ -129,7 +129,7 @@ impl Bootstrap {
         is_empty: bool,
         now: Instant,
     ) {
-        let Some(cluster) = &self.outcome.cluster else {
+        let Some(cluster) = &self.selection.cluster else {
             return;
         };
 

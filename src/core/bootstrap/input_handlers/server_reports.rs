@@ -47,7 +47,7 @@ impl Bootstrap {
     /// list, but not while the rollback guard is waiting for peers, because a new report could overwrite their evidence
     /// that the data was rolled back.
     fn end_restore_confirmation(&mut self) {
-        let Some(cluster) = &self.outcome.cluster else {
+        let Some(cluster) = &self.selection.cluster else {
             return;
         };
         let record = self.paxos.record();

@@ -127,7 +127,7 @@ impl Bootstrap {
     pub(super) fn push_state(&mut self, mut others: Vec<NodeId>) {
         others.retain(|id| self.inputs.is_in_view(*id));
 
-        let cluster = self.outcome.cluster.as_ref();
+        let cluster = self.selection.cluster.as_ref();
         // Initial members and voters get the key `false`, which sorts first.
         others.sort_by_key(|id| !cluster.is_some_and(|cluster| cluster.has_say(*id)));
         others.truncate(MAX_PEERS_PER_BATCH);

@@ -180,6 +180,7 @@ impl World {
         let copy = |it: &Bootstrap| Bootstrap {
             inputs: it.inputs.clone(),
             rollback_guard: it.rollback_guard.clone(),
+            selection: it.selection.clone(),
             outcome: it.outcome.clone(),
             ..Bootstrap::new(
                 it.config().clone(),

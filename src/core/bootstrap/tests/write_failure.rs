@@ -223,7 +223,8 @@ impl World {
         let decision = match self.rule {
             Rule::NeverStartsWithUnsavedState if !machine.is_durable() => return None,
             Rule::DecidesFromStaleDisk => {
-                DecisionOutcome::decide(disk, &machine.inputs, &[]).decision
+                let cluster = Selection::of(disk, &machine.inputs).cluster;
+                DecisionOutcome::decide(disk, &machine.inputs, cluster.as_ref(), &[]).decision
             }
             Rule::Production
             | Rule::NeverStartsWithUnsavedState

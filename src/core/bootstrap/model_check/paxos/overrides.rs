@@ -85,7 +85,8 @@ impl Host {
             once: true,
             ..ServerReport::blank("s".to_owned().try_into().unwrap())
         });
-        DecisionOutcome::decide(&self.record, &inputs, &[]).decision
+        let cluster = crate::bootstrap::Selection::of(&self.record, &inputs).cluster;
+        DecisionOutcome::decide(&self.record, &inputs, cluster.as_ref(), &[]).decision
     }
 
     /// Accepts or refuses the overrides known to `paxos`, and stores the resulting persistent state.
