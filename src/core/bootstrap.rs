@@ -4,8 +4,8 @@
 //! The agents agree on the initial configuration (the set of founders) before any server is told to initialise. The
 //! Paxos rules are in `paxos::{acceptor, proposer_ballot_state, instance}`, and do not depend on time. Other modules
 //! hold the timers (`timers`), run a ballot (`paxos::proposer`), check its preconditions (`paxos::preconditions`),
-//! handle the local server's reports and operator commands (`input_handlers`, `operator`), and compute the decision
-//! from the persisted state (`decision`).
+//! and handle the local server's reports and operator commands (`input_handlers`, `operator`). `start` derives the
+//! decision for the local server from this state.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -46,12 +46,7 @@ use crate::{
     signing::NodeKey,
 };
 use decision::{
-    DecisionOutcome,
-    all_founders_empty_check::EmptyDataCheck,
-    cluster_selection::Selection,
-    expired_history::AbsenceCheck,
-    inputs::DecisionInputs,
-    moved_data::{self, MovedData},
+    all_founders_empty_check::EmptyDataCheck, expired_history::AbsenceCheck, moved_data::MovedData,
     rollback_guard::RollbackGuard,
 };
 use expiry::Expiry;
@@ -103,19 +98,30 @@ pub use storage::record::{AcceptedProposal, BootstrapRecord, NodeRecord, PerClus
 pub(crate) use storage::start_history::is_further;
 pub use storage::start_history::{BootstrapRecipient, LastStart, StartHistory};
 pub(crate) use timers::pull_spread;
+pub(crate) use {
+    decision::{
+        cluster_selection::Selection, data_identity, expired_history, inputs::DecisionInputs,
+        moved_data, reused_endpoint, rollback_guard, snapshot_restore,
+    },
+    expiry::KEPT_REPORTS,
+    operator::override_proposal,
+    replicated::{
+        active_clusters::ActiveClusters, reported_endpoints::ReportedEndpoints, state::Usage,
+    },
+    server_report::KnownAgent,
+    storage::start_history::EmptyServerClass,
+};
 
 /// The bootstrap state machine of one agent.
 ///
-/// Its inputs are the `handle_*` methods, the local server's requests and reports ([`Self::server_attests`],
-/// [`Self::server_asks`], [`Self::server_begins`], [`Self::established`], [`Self::retract`]) and operator commands
-/// ([`Self::override_founders`], [`Self::resolve`], [`Self::vouch`], [`Self::forget`], [`Self::reset`]). After each
-/// input, drain its outputs:
+/// Its inputs are the `handle_*` methods, the local server's reports, and operator commands ([`Self::override_founders`],
+/// [`Self::resolve`], [`Self::vouch`], [`Self::reset`]). After a batch of inputs, call `finish_input`, and drain the outputs:
 ///
 /// 1. Call [`Self::poll_save`], write the record to disk and pass it to [`Self::saved`]; repeat until there is none. If
 ///    a write fails, call [`Self::save_failed`] and retry.
 /// 2. Call [`Self::poll_message`] until it returns `None`. Messages and decisions that may depend on an unsaved record
 ///    are withheld, so skipping step 1 stalls the state machine but is safe.
-/// 3. Read [`Self::decision`], and call [`Self::handle_timeout`] at the time given by [`Self::poll_timeout`].
+/// 3. Call [`Self::handle_timeout`] at the time given by [`Self::poll_timeout`].
 #[derive(Debug)]
 pub struct Bootstrap {
     inputs: DecisionInputs,
@@ -136,8 +142,6 @@ pub struct Bootstrap {
     /// A reason from the backup store to start no ballot, to cast no vote in a peer's, and not to start the server.
     hold: Option<Reason>,
     selection: Selection,
-    /// The latest decision for the local server, with its warnings.
-    outcome: DecisionOutcome,
 }
 
 impl Bootstrap {
@@ -154,7 +158,6 @@ impl Bootstrap {
         let mut bootstrap = Self {
             timers: BootstrapTimers::new(me, inputs.config().timing, rng),
             outbox: Outbox::new(inputs.config().cluster_name.clone(), record.clone()),
-            outcome: DecisionOutcome::decide(&record, &inputs, selection.cluster.as_ref(), &[]),
             selection,
             rollback_guard: RollbackGuard::new(&record),
             absence_check: AbsenceCheck::new(&record, &inputs),
@@ -167,8 +170,7 @@ impl Bootstrap {
             hold: None,
             inputs,
         };
-        // This runs the work that follows every input, which arms the timers and completes the first decision.
-        bootstrap.finish_input(now);
+        bootstrap.advance(now);
         bootstrap
     }
 
@@ -210,7 +212,7 @@ impl Bootstrap {
             self.timers.on_ballot_failed(now);
         }
 
-        self.finish_input(now);
+        self.advance(now);
     }
 
     /// Returns true if a fault or a hold keeps this agent from acting on a message.
@@ -263,7 +265,7 @@ impl Bootstrap {
         }
 
         self.inputs.set_peer_view(peer_view);
-        self.finish_input(now);
+        self.advance(now);
     }
 
     /// Adds, replaces or removes one peer. The decision follows with the next input.
@@ -288,7 +290,7 @@ impl Bootstrap {
     /// Like [`Self::handle_sightings`], for a caller that passes the peers to [`Self::set_peer`].
     pub(crate) fn handle_seeds(&mut self, seeds: SeedView, now: Instant) {
         self.inputs.set_seed_view(seeds);
-        self.finish_input(now);
+        self.advance(now);
     }
 
     /// Updates the local server's endpoints and its zone (such as a data centre). A new cluster's initial voters are
@@ -306,7 +308,7 @@ impl Bootstrap {
     pub fn set_hold(&mut self, hold: Option<Reason>, now: Instant) {
         if self.hold != hold {
             self.hold = hold;
-            self.finish_input(now);
+            self.advance(now);
         }
     }
 
@@ -317,13 +319,13 @@ impl Bootstrap {
 
     /// Returns the branch of the cluster's history that the local data is on, if it is or was a voter's. A recovery
     /// that keeps the cluster id begins a new branch, and uses the log indexes of the abandoned one again.
-    pub fn branch(&self) -> Option<u64> {
+    pub(crate) fn branch(&self, decision: &Decision) -> Option<u64> {
         let record = self.paxos.record();
         let cluster = self.cluster()?;
         let newest = record.authority().newest_generation(cluster.id).number;
 
         // A recovery has begun the newest generation, but the local data is still that of the generation before it.
-        if self.inputs.recovery().is_some() || self.dropped_by_recovery().is_some() {
+        if self.inputs.recovery().is_some() || self.dropped_by_recovery(decision).is_some() {
             return newest.checked_sub(1);
         }
         cluster.has_voter(record.node_id()).then_some(newest)
@@ -336,7 +338,7 @@ impl Bootstrap {
 
     /// Runs any timed work that is due, such as starting a ballot or resending a request.
     pub fn handle_timeout(&mut self, now: Instant) {
-        self.finish_input(now);
+        self.advance(now);
     }
 
     /// Records that the persistent state is unreadable or untrusted ([`Reason::Fault`] or [`Reason::OldRecord`]). From
@@ -345,7 +347,7 @@ impl Bootstrap {
     /// A fault which says that the state may be a copy keeps the server from starting at all.
     pub fn handle_fault(&mut self, fault: Reason, now: Instant) {
         self.inputs.set_fault(fault);
-        self.finish_input(now);
+        self.advance(now);
     }
 
     /// Records that writing the state returned by [`Self::poll_save`] failed. Until a write succeeds, this agent does
@@ -355,67 +357,7 @@ impl Bootstrap {
     pub fn save_failed(&mut self, why: String, now: Instant) {
         self.inputs
             .set_save_failed(why, self.outbox.record().has_started_server());
-        self.finish_input(now);
-    }
-
-    /// Answers the local server's question of what to do, such as wait, bootstrap or join. Without `server_id`, the id
-    /// that the server last sent is used.
-    ///
-    /// If a server that has not reported any data gets a bootstrap decision, that is added to the persistent state, and
-    /// the caller must not deliver the answer until the state is saved. Such an answer also uses up any confirmation
-    /// that all initial members have no data, so a later request needs a new confirmation.
-    pub fn server_asks(&mut self, server_id: Option<&ServerId>, now: Instant) -> Decision {
-        let last_reported_id = self.inputs.server().map(|server| &server.server_id);
-        let server_id = server_id.or(last_reported_id).cloned();
-        let decision = self.outcome.decision.clone();
-
-        if let Decision::Bootstrap(group) = &decision
-            && !self.inputs.server_holds_data()
-        {
-            self.paxos
-                .update_start_history(group.cluster_id, |history| {
-                    history.record_recipient(server_id.as_ref())
-                });
-            // The check that all initial members are empty runs only for a waiting server, so `finish_input` now
-            // discards its result.
-            self.inputs.end_wait();
-        } else if matches!(decision, Decision::Wait { .. }) {
-            // An empty server now counts as waiting for a few seconds. The replies to an operator override, and to a
-            // founder that asks whether the server is empty, depend on that.
-            self.inputs.record_waiting(now);
-        }
-
-        self.finish_input(now);
-        decision
-    }
-
-    /// Records that the local server is about to be started, and returns the decision to start it with. The caller must
-    /// start the server only after the record is saved, and not at all if the decision is a wait or a conflict.
-    pub fn server_begins(&mut self, report: ServerReport, now: Instant) -> Decision {
-        // While this flag is set, a retry of a start that was already granted is not mistaken for a loss of data.
-        self.inputs.set_starting(true);
-        self.server_attests(report, now);
-        self.inputs.set_starting(false);
-
-        let decision = self.outcome.decision.clone();
-        // A wait or a conflict has no group. It starts no server, so no start is recorded.
-        let Some(group) = decision.group() else {
-            return decision;
-        };
-        // Once the server starts as the only member of a recovered cluster, the recovery can no longer be cancelled.
-        if group.recovers {
-            self.note_recovery_begun();
-        }
-
-        // A cluster without a certificate may exist only in other nodes' reports. A server that joins it is recorded as
-        // started, but is not assumed to have data.
-        let certificates = &self.paxos.replicated_state().initial_configs;
-        let joins_uncertified_cluster =
-            matches!(decision, Decision::Join(_)) && !certificates.contains_key(&group.cluster_id);
-        self.record_server_started(group.cluster_id, joins_uncertified_cluster);
-
-        self.finish_input(now);
-        decision
+        self.advance(now);
     }
 
     /// Records that the local server's cluster is running, and stores the voter list that the server sent.
@@ -423,18 +365,19 @@ impl Bootstrap {
     /// # Errors
     /// Fails if the list belongs to another or an unknown cluster, if its entries do not resolve to distinct voters, or
     /// if this node may not adopt it. The list is then not stored. The id of another cluster is kept for a warning.
-    pub fn established(
+    pub(crate) fn established(
         &mut self,
         report: &EstablishedReport,
+        decision: &Decision,
         now: Instant,
     ) -> Result<(), ReportRefused> {
-        let result = self.apply_established_report(report);
+        let result = self.apply_established_report(report, decision);
 
         let names_other_cluster = matches!(result, Err(ReportRefused::OtherCluster { .. }));
         let misreported = names_other_cluster.then_some(report.cluster_id);
         self.inputs.set_misreported(misreported);
 
-        self.finish_input(now);
+        self.advance(now);
         result
     }
 
@@ -442,7 +385,7 @@ impl Bootstrap {
     /// the agents have agreed on. It is kept in memory only and is not replicated.
     pub fn server_lists(&mut self, list: Option<EstablishedReport>, now: Instant) {
         self.inputs.set_server_list(list);
-        self.finish_input(now);
+        self.advance(now);
     }
 
     /// Resolves a split brain: keeps the cluster `kept` and gives up every other active cluster with the same name.
@@ -518,11 +461,12 @@ impl Bootstrap {
     ///
     /// # Errors
     /// Fails if the node is this one, is alive or is unknown.
-    pub fn forget(
+    pub(crate) fn forget(
         &mut self,
         id: NodeId,
         last: Option<LastNodeGeneration>,
         by: Author,
+        successors: Option<&Successors>,
         now: Instant,
     ) -> Result<bool, ForgetRefused> {
         let mut forgotten = operator::departed_node_checks::build_tombstone(
@@ -539,38 +483,16 @@ impl Bootstrap {
 
         // A cluster without a server's list ends once all its founders count as gone. A tombstone
         // that matches no report only removes the member.
-        if self.is_founder_with_successors(id) {
+        let is_founder_with_successors = self.cluster().is_some_and(|cluster| {
+            cluster.has_founder(id)
+                && !cluster.established
+                && Successors::of(successors, cluster.id).is_some()
+        });
+        if is_founder_with_successors {
             forgotten.report = u64::MAX;
         }
         self.issue_directive(DirectiveAction::Forgotten(forgotten), by, now);
         Ok(self.inputs.electorate().ids.contains_key(&id))
-    }
-
-    fn is_founder_with_successors(&self, id: NodeId) -> bool {
-        let Some(cluster) = self.cluster() else {
-            return false;
-        };
-        cluster.has_founder(id)
-            && !cluster.established
-            && self.inputs.successors(cluster.id).is_some()
-    }
-
-    /// Makes the decision follow the voters that the agents have chosen. Returns true if they have changed.
-    pub(crate) fn set_successors(&mut self, successors: Option<Successors>, now: Instant) -> bool {
-        let has_changed = self.inputs.set_successors(successors);
-        if has_changed {
-            self.finish_input(now);
-        }
-        has_changed
-    }
-
-    /// Leaves it to the seats whether an empty server may start as a new member. Returns true if that has changed.
-    pub(crate) fn set_follows_seats(&mut self, follows_seats: bool, now: Instant) -> bool {
-        let has_changed = self.inputs.set_follows_seats(follows_seats);
-        if has_changed {
-            self.finish_input(now);
-        }
-        has_changed
     }
 
     /// Returns the agents whose hosts must have stopped before the local data takes its voter's place, each with true if
@@ -589,20 +511,25 @@ impl Bootstrap {
     pub(crate) fn set_stopped_agents(&mut self, agents: BTreeSet<NodeId>, now: Instant) -> bool {
         let has_changed = self.inputs.set_stopped_agents(agents);
         if has_changed {
-            self.finish_input(now);
+            self.advance(now);
         }
         has_changed
     }
 
     /// Claims the local data as if all its former hosts had stopped. Returns false if no data waits for that, or if it is
     /// outdated, or if an agent on such a host is alive.
-    pub(crate) fn declare_data_moved(&mut self, now: Instant) -> bool {
+    pub(crate) fn declare_data_moved(
+        &mut self,
+        successors: Option<&Successors>,
+        now: Instant,
+    ) -> bool {
         let agents = BTreeSet::from_iter(self.former_agents().into_iter().map(|(id, _)| id));
         if agents.is_empty() {
             return false;
         }
 
         self.set_stopped_agents(agents, now);
+        self.finish_input(successors, now);
         let is_claimed = self.cluster().is_some_and(|cluster| {
             moved_data::is_claimed(cluster, self.paxos.record(), &self.inputs)
         });
@@ -651,7 +578,7 @@ impl Bootstrap {
     /// already knows a chosen initial configuration, which makes earlier votes irrelevant.
     pub fn doubt(&mut self, distrust: UntrustedRecord, now: Instant) {
         self.paxos.distrust_record(distrust);
-        self.finish_input(now);
+        self.advance(now);
     }
 
     /// Returns this node's persistent state under a new identity, or `None` if giving up the current id would lose
@@ -696,9 +623,7 @@ impl Bootstrap {
     pub fn saved(&mut self, unsaved: UnsavedRecord, now: Instant) {
         self.outbox.saved(unsaved);
         if self.inputs.clear_save_failed() {
-            self.finish_input(now);
-        } else {
-            self.decide();
+            self.advance(now);
         }
     }
 
@@ -721,21 +646,46 @@ impl Bootstrap {
         self.timers.next_deadline()
     }
 
-    /// Returns what the local server should do (such as wait, bootstrap or join), computed from the state saved on
-    /// disk, or from the unsaved state while the agent carries on after a failed write.
-    pub fn decision(&self) -> &Decision {
-        &self.outcome.decision
+    /// Returns the record that the agent acts on: the saved one, unless it carries on from memory because writes fail.
+    pub(crate) fn record(&self) -> &BootstrapRecord {
+        if self.inputs.is_in_memory() {
+            self.paxos.record()
+        } else {
+            self.outbox.record()
+        }
     }
 
-    /// Returns warnings that need attention but do not prevent the server from acting on the decision.
-    pub fn remarks(&self) -> &[Reason] {
-        &self.outcome.warnings
+    /// Returns the record with its unsaved changes.
+    pub(crate) fn latest_record(&self) -> &BootstrapRecord {
+        self.paxos.record()
+    }
+
+    pub(crate) fn inputs(&self) -> &DecisionInputs {
+        &self.inputs
+    }
+
+    /// Returns why no cluster has been chosen. It is empty once one is known, even if that is not saved yet.
+    pub(crate) fn wait_reasons(&self) -> &[Reason] {
+        &self.wait_reasons
+    }
+
+    /// Returns the reason that [`Self::set_hold`] has set.
+    pub(crate) fn hold(&self) -> Option<&Reason> {
+        self.hold.as_ref()
+    }
+
+    pub(crate) fn rollback_guard(&self) -> &RollbackGuard {
+        &self.rollback_guard
+    }
+
+    pub(crate) fn absence_check(&self) -> &AbsenceCheck {
+        &self.absence_check
     }
 
     /// Returns the known overrides (lists of initial cluster members that an operator set by hand), each with the
     /// initial members that have not accepted it.
     pub fn offers(&self) -> Vec<OverrideProposal> {
-        operator::override_proposal::list_proposals(self.paxos.replicated_state()).collect()
+        override_proposal::list_proposals(self.paxos.replicated_state()).collect()
     }
 
     /// Returns the manual bootstrap commands that are in effect: those that choose which cluster to keep after a split
@@ -853,7 +803,7 @@ impl Bootstrap {
     /// Forgets every cluster. The caller checks that this agent has no vote, and no other [stake](Self::has_stake).
     pub(crate) fn forget_clusters(&mut self, now: Instant) {
         self.paxos.forget_clusters();
-        self.finish_input(now);
+        self.advance(now);
     }
 
     /// Returns true if any server has reported that it has data of this cluster, or runs in it.
@@ -898,7 +848,7 @@ impl Bootstrap {
         });
 
         if self.start_history(cluster_id) != before.as_ref() {
-            self.finish_input(now);
+            self.advance(now);
         }
     }
 
@@ -936,16 +886,15 @@ impl Bootstrap {
 
         let claim = self.paxos.record().own_data_claim();
         let last_id = self.inputs.server().map(|server| &server.server_id);
-        match last_id.or(claim.map(|claim| &claim.server_id)) {
-            Some(id) => {
-                let report = ServerReport {
-                    once: true,
-                    ..ServerReport::blank(id.clone())
-                };
-                self.server_attests(report, now);
-            }
-            None => self.finish_input(now),
+        if let Some(id) = last_id.or(claim.map(|claim| &claim.server_id)) {
+            let report = ServerReport {
+                once: true,
+                ..ServerReport::blank(id.clone())
+            };
+            self.inputs.record_waiting(now);
+            self.inputs.set_server(report);
         }
+        self.advance(now);
     }
 
     /// Returns the initial configurations of the active clusters, if there may be several and none has had a server.
@@ -967,7 +916,7 @@ impl Bootstrap {
     /// Deletes the initial configuration of one of the [`Self::serverless_rivals`]. A peer that keeps it can send it again.
     pub(crate) fn discard_cluster(&mut self, id: ClusterId, now: Instant) {
         self.paxos.remove_certificate(id);
-        self.finish_input(now);
+        self.advance(now);
     }
 
     /// Returns the signed votes that prove how this node's cluster was bootstrapped. Returns `None` if there are none,

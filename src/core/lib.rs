@@ -33,6 +33,7 @@ pub mod server_version;
 #[expect(missing_docs, reason = "internal; some names need no comment")]
 pub mod shared_state;
 pub mod signing;
+mod start;
 #[cfg(test)]
 mod state_search;
 pub mod string_enum;

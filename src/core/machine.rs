@@ -10,10 +10,12 @@ mod model_check;
 mod own_tags;
 mod peer_view;
 mod persist;
+mod recovery;
 mod refresh_schedule;
 mod rpc_dispatch;
 mod seat_requests;
 mod server_liveness;
+mod server_requests;
 mod trusted_members;
 mod view_refresh;
 mod voter_succession;
@@ -46,9 +48,8 @@ pub use self::{
 };
 use crate::{
     bootstrap::{
-        self, Attestation, Author, Bootstrap, Certificate, Cluster, Decision, ForgetRefused,
-        LastNodeGeneration, NodeRecord, Outgoing, Server, ServerId, ServerReport, Status,
-        UntrustedRecord,
+        self, Attestation, Author, Bootstrap, Certificate, Cluster, ForgetRefused,
+        LastNodeGeneration, NodeRecord, Outgoing, Server, Status, UntrustedRecord,
     },
     counters::Counters,
     discovery::{self, Discovery, ProviderSeeds},
@@ -63,6 +64,7 @@ use crate::{
         Intent, InventoryRequest, Participation, Succession, SuccessionMessage, SuccessionRecord,
         SuccessionRequest,
     },
+    start::{Start, StartGate as _},
     trust::Trust,
     wire::{EncryptionStatus, KeyChange, KeyState, Keyring},
 };
@@ -97,6 +99,8 @@ pub struct Machine {
     /// State of the membership RPC, through which agents coordinate changes to the servers' cluster configuration.
     rpc: MembershipRpc,
     voters: VoterState,
+    /// What the local server may do, as last decided.
+    start: Start,
     /// `None` if every member is trusted.
     trust: Option<Trust>,
     /// Events waiting to be polled by the caller.
@@ -141,7 +145,9 @@ impl Machine {
         let tags = OwnTags::new(gossip.own_metadata().tags.clone(), record.former_id());
 
         let rpc = MembershipRpc::new(StdRng::from_rng(&mut rng));
-        let bootstrap = Bootstrap::new(config, record, now, rng);
+        let mut bootstrap = Bootstrap::new(config, record, now, rng);
+        bootstrap.finish_input(None, now);
+        let start = Start::decide(&bootstrap, &Roster::default());
         let succession = Succession::new(gossip.me().id, now);
 
         // The first versions of the views for API readers.
@@ -153,7 +159,7 @@ impl Machine {
         let certificate = bootstrap.certificate().cloned().map(Arc::new);
         let bootstrap_status = Status {
             index: 1,
-            ..Self::status(&bootstrap, None, certificate)
+            ..Self::status(&bootstrap, start.clone(), None, certificate)
         };
 
         let mut machine = Self {
@@ -179,6 +185,7 @@ impl Machine {
                 succession,
                 roster: Roster::default(),
             },
+            start,
             trust: None,
             events: VecDeque::new(),
         };
@@ -193,17 +200,18 @@ impl Machine {
     /// Builds the bootstrap status for API readers, with its version index left at zero.
     fn status(
         bootstrap: &Bootstrap,
+        start: Start,
         server: Option<Server>,
         certificate: Option<Arc<Certificate>>,
     ) -> Status {
         Status {
             index: 0,
-            decision: bootstrap.decision().clone(),
+            decision: start.decision,
             cluster: bootstrap.cluster().cloned(),
             certificate,
             server,
             fault: bootstrap.fault().cloned(),
-            remarks: bootstrap.remarks().to_vec(),
+            remarks: start.warnings,
             offers: bootstrap.offers(),
             directives: bootstrap.directives(),
             holders: bootstrap.holders().clone(),
@@ -349,67 +357,6 @@ impl Machine {
         self.gossip.leave(now);
     }
 
-    /// Records the local server's id and whether it has data. Repeated calls serve as its heartbeat. Calls with a
-    /// different server id are ignored while the current local server is running.
-    pub fn server_attests(&mut self, report: ServerReport, now: Instant) {
-        if self.is_other_server(&report.server_id, now) {
-            return;
-        }
-        self.refresh_tracker.mark_outdated();
-        let report = self.record_server_report(report, now);
-        self.bootstrap.handle_server_report(report, now);
-    }
-
-    /// Passes the local server's heartbeat to the liveness tracker, and returns the data status that bootstrap should
-    /// store. Its progress counter (start count or log index) is updated only periodically, to limit disk writes. If
-    /// the server has restarted or its counter went backwards, the last counter from before is stored first, so that a
-    /// restore from backup can be detected.
-    fn record_server_report(&mut self, report: ServerReport, now: Instant) -> ServerReport {
-        if former_host::is_data_waiting(&self.bootstrap, &self.membership) {
-            self.server.hasten_record(now);
-        }
-
-        let (before, report) = self.server.record_report(report, now);
-        if let Some(before) = before {
-            self.bootstrap.server_attests(before, now);
-        }
-        report
-    }
-
-    /// Marks the local server as down after several polls went unanswered. A later heartbeat clears this.
-    pub fn server_is_silent(&mut self, now: Instant) {
-        if self.server.is_up(now) != Some(false) {
-            self.refresh_tracker.mark_outdated();
-        }
-        self.server.mark_unresponsive();
-    }
-
-    fn is_other_server(&self, server_id: &ServerId, now: Instant) -> bool {
-        self.server
-            .status(now)
-            .is_some_and(|running| running.excludes(server_id))
-    }
-
-    /// Handles the local server's request for a bootstrap decision, optionally under its server id. The caller must not
-    /// deliver the returned decision until the state is on disk.
-    pub fn server_asks(&mut self, server_id: Option<&ServerId>, now: Instant) -> Decision {
-        if server_id.is_some_and(|id| self.is_other_server(id, now)) {
-            return self.bootstrap_status.decision_for(server_id);
-        }
-        self.refresh_tracker.mark_outdated();
-        self.bootstrap.server_asks(server_id, now)
-    }
-
-    /// Records that the local server is being started now, and returns the decision that it starts under.
-    pub fn server_begins(&mut self, report: ServerReport, now: Instant) -> Decision {
-        if self.is_other_server(&report.server_id, now) {
-            return self.bootstrap_status.decision_for(Some(&report.server_id));
-        }
-        self.refresh_tracker.mark_outdated();
-        let report = self.record_server_report(report, now);
-        self.bootstrap.server_begins(report, now)
-    }
-
     /// Removes a failed or departed member at an operator's request. Returns true if the node is still counted as a
     /// participant in the bootstrap vote, because it may already have voted.
     ///
@@ -422,7 +369,8 @@ impl Machine {
             rejoins: peer.rejoins(),
             addr: peer.addr(),
         });
-        self.bootstrap().forget(id, last, by, now)
+        let (bootstrap, successors) = self.parts();
+        bootstrap.forget(id, last, by, successors, now)
     }
 
     /// Removes a member that is permanently down from the local member list, without waiting for `--reap-failed`.
@@ -530,14 +478,16 @@ impl Machine {
 
         self.follow_other_cluster(now);
         self.discard_abandoned_clusters(now);
+        self.apply_forget_directives(now);
+        self.update_start(now);
         while let Some(Outgoing { to, message }) = self.bootstrap.poll_message() {
             let bytes = minicbor::to_vec(&message).expect("writing to a vector cannot fail");
             self.gossip.send_bootstrap_message(to, bytes, now);
         }
 
-        self.apply_forget_directives(now);
         // The decision shows whether the server's heartbeats come from a process that only waits, and so is not up.
-        self.server.record_decision(&self.bootstrap);
+        self.server
+            .record_decision(&self.bootstrap, &self.start.decision);
         self.update_succession(now);
         self.publish_bootstrap_summary(now);
         // This recomputes the bootstrap status and the quorum for API readers.
@@ -698,7 +648,7 @@ impl Machine {
             return;
         }
 
-        let own_status = rpc_dispatch::own_status_report(&self.bootstrap, &self.server, now);
+        let own_status = self.account(now);
         let state = rpc_dispatch::AgentState {
             gossip: &self.gossip,
             membership: &self.membership,
@@ -871,50 +821,9 @@ impl Machine {
         self.gossip.counters()
     }
 
-    /// Returns the recovery request to store before the next record; see [`Bootstrap::pending_recovery`].
-    pub fn pending_recovery(&self) -> Option<bootstrap::RecoveryRequest> {
-        self.bootstrap.pending_recovery()
-    }
-
-    /// Cancels the pending recovery, so that the earlier voters count again.
-    ///
-    /// # Errors
-    /// Fails if there is none, or if the local server has begun the new cluster.
-    pub fn cancel_recovery(
-        &mut self,
-        cause: &str,
-        now: Instant,
-    ) -> Result<(), bootstrap::CancelRefused> {
-        self.bootstrap().cancel_recovery(cause, now)?;
-        self.finish_input(now);
-        Ok(())
-    }
-
-    /// Returns the voters whose servers a recovery could leave running: those from before it, if one is pending.
-    pub fn voters_before_recovery(&self) -> Vec<bootstrap::Voter> {
-        if self.pending_recovery().is_some() {
-            return self.bootstrap.voters_before_recovery();
-        }
-        self.bootstrap
-            .cluster()
-            .map(|cluster| cluster.voters.clone())
-            .unwrap_or_default()
-    }
-
     /// Returns true if an operator has removed the node from the member list.
     pub fn is_forgotten(&self, id: NodeId) -> bool {
         self.bootstrap.has_forget_directive(id)
-    }
-
-    /// Returns true if a requested recovery is on hold, because a majority may be running again.
-    pub fn is_recovery_held(&self) -> bool {
-        self.bootstrap.is_recovery_held()
-    }
-
-    /// If a recovery has taken the local server's vote, returns the agent that it kept, and whether the local server's
-    /// last voter list included that one.
-    pub fn dropped_by_recovery(&self) -> Option<(NodeId, bool)> {
-        self.bootstrap.dropped_by_recovery()
     }
 
     /// Replaces the gossip keyring. Given an error, keeps the current keys and reports that error in the key status.

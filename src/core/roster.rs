@@ -22,6 +22,8 @@ pub struct Roster {
     pub source: VoterSource,
     /// The present voters as the decision takes them, if they are not the initial members.
     pub successors: Option<Successors>,
+    /// True if a launcher starts the local server only on an answer about its seat.
+    pub(crate) follows_seats: bool,
     /// The state of that list. Apart from the evidence about missing voters, it describes only the agents' own.
     pub list: ListState,
     /// Where the voters run, or last ran.
@@ -53,6 +55,7 @@ impl Roster {
         };
         if roster.source == VoterSource::Agents {
             roster.list = succession.describe(view, now);
+            roster.follows_seats = succession.has_launcher();
         }
         roster.hosts = succession.hosts().clone();
         roster

@@ -74,7 +74,7 @@ pub struct VoterName(#[cbor(n(0), with = "cbor::text")] pub NodeName);
 
 impl Voter {
     /// Creates the voter entry for an initial cluster member with the given ordinal (integer member id).
-    pub(super) fn founder(ordinal: u16, founder: &Founder) -> Self {
+    pub(crate) fn founder(ordinal: u16, founder: &Founder) -> Self {
         Self {
             id: Some(founder.id),
             ordinal: Some(ordinal),
@@ -84,7 +84,7 @@ impl Voter {
     }
 
     /// Returns true if both entries refer to the same voter. Compares ids, or endpoints if neither has an id.
-    pub(super) fn is_same_voter(&self, other: &Self) -> bool {
+    pub(crate) fn is_same_voter(&self, other: &Self) -> bool {
         match (self.id, other.id) {
             (Some(one), Some(other)) => one == other,
             _ => self.id == other.id && self.endpoints == other.endpoints,

@@ -19,7 +19,7 @@ use std::{
 
 use self::superseded::CurrentCluster;
 use super::{
-    decision::inputs::DecisionInputs,
+    decision::{inputs::DecisionInputs, successors::Successors},
     replicated::{
         checkpoint::Checkpoint,
         signed_server_report::ListVersion,
@@ -31,7 +31,7 @@ use crate::node::NodeId;
 
 /// Number of superseded reports that are kept of each [`Departed`] kind. It covers two complete replacements of seven
 /// voters, so the earlier lists are still there if the latest is withdrawn.
-pub(super) const KEPT_REPORTS: usize = 16;
+pub(crate) const KEPT_REPORTS: usize = 16;
 /// Limit on the expired entries that are remembered. It exceeds all that a stored record can hold.
 const MAX_REMEMBERED: usize = 4_096;
 
@@ -70,10 +70,11 @@ impl Expiry {
         &mut self,
         record: &BootstrapRecord,
         inputs: &DecisionInputs,
+        successors: Option<&Successors>,
         now: Instant,
     ) -> Option<ReplicatedState> {
         let state = &record.replicated_state;
-        let current = CurrentCluster::select(record, inputs);
+        let current = CurrentCluster::select(record, inputs, successors);
         let superseded = superseded::reporters(record, inputs, current.as_ref());
         self.update_recency(state, current.as_ref(), &superseded, now);
 

@@ -5,7 +5,6 @@ use std::{collections::BTreeSet, time::Instant};
 use rand::{SeedableRng, rngs::StdRng};
 
 use super::{
-    Bootstrap,
     cluster::{
         founder_expectation::FounderExpectation,
         initial_config::{Founder, InitialConfig},
@@ -24,6 +23,7 @@ use super::{
     },
     storage::record::BootstrapRecord,
 };
+use crate::start::fixture::Agent;
 use crate::{
     node::{ClusterName, NodeId, Role},
     signing::{self, NodeKey, Signed, Statement},
@@ -152,7 +152,7 @@ pub(super) fn sample_config() -> InitialConfig {
 }
 
 /// Starts a test server's agent with this replicated state. Returns the agent and the time of its start.
-pub(super) fn start_agent(server: usize, state: ReplicatedState) -> (Bootstrap, Instant) {
+pub(super) fn start_agent(server: usize, state: ReplicatedState) -> (Agent, Instant) {
     let record = BootstrapRecord {
         cluster_name: Some(name()),
         replicated_state: state,
@@ -164,7 +164,7 @@ pub(super) fn start_agent(server: usize, state: ReplicatedState) -> (Bootstrap, 
     )]
     let now = Instant::now();
 
-    let agent = Bootstrap::new(config(server), record, now, StdRng::seed_from_u64(7));
+    let agent = Agent::new(config(server), record, now, StdRng::seed_from_u64(7));
     (agent, now)
 }
 

@@ -75,14 +75,14 @@ impl ProtocolCheckResults {
     }
 
     /// Returns the warning for an agent that already has a cluster, if any peer is incompatible.
-    pub(super) fn warning(&self) -> Option<Reason> {
+    pub(crate) fn warning(&self) -> Option<Reason> {
         let peers = Vec::from_iter(&self.incompatible);
         let (details, remedy) = describe(&peers)?;
         Some(WaitCause::PEER_REFUSED.reason(&details, remedy))
     }
 
     /// Returns the warning that names the seeds of another cluster, if there are any.
-    pub(super) fn foreign_seed_warning(&self) -> Option<Reason> {
+    pub(crate) fn foreign_seed_warning(&self) -> Option<Reason> {
         if self.foreign.is_empty() {
             return None;
         }

@@ -111,7 +111,7 @@ pub struct ResetRefused(pub ClusterId);
 
 /// The local server's current state, which an initial cluster member checks before accepting an override.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct LocalServerDataState {
+pub(crate) struct LocalServerDataState {
     /// True if the server has data or has been started.
     pub(super) holds_data: bool,
     /// True if the server is confirmed to have no data and is waiting to start.

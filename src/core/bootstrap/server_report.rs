@@ -242,7 +242,7 @@ impl EstablishedReport {
     ///
     /// A member number in an entry replaces the one that the voter had. Fails if an entry cannot be matched, or if two
     /// entries have the same voter or the same number.
-    pub(super) fn resolve(
+    pub(crate) fn resolve(
         &self,
         cluster: &Cluster,
         known: &[KnownAgent<'_>],

@@ -27,6 +27,7 @@ use super::{
     fixture::{acceptance, certify, electorate_of, founder, id, key, name, peer_entry, signed},
     *,
 };
+use crate::start::fixture::Agent;
 use crate::{node::Role, signing::Signed};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -56,7 +57,7 @@ struct ReportNumber(u64);
 
 /// The state machine under test, with its simulated disk and clock.
 struct Host {
-    machine: Bootstrap,
+    machine: Agent,
     disk: BootstrapRecord,
     now: Instant,
 }
@@ -321,7 +322,7 @@ impl Host {
             reason = "only differences between instants matter"
         )]
         let now = Instant::now();
-        let machine = Bootstrap::new(config, disk.clone(), now, StdRng::seed_from_u64(7));
+        let machine = Agent::new(config, disk.clone(), now, StdRng::seed_from_u64(7));
         Self { machine, disk, now }
     }
 

@@ -4,7 +4,7 @@
 //! all members, however, and in a large fleet nearly all of them are bystanders, on which none of those depends.
 
 use crate::{
-    bootstrap::{Attestation, Bootstrap, Reason, Status},
+    bootstrap::{Attestation, Bootstrap, Reason, Status, Successors},
     membership::{Member, MemberStatus, Membership, ReservedTag},
     node::{NodeId, Role, TagKey},
     quorum::Quorum,
@@ -43,6 +43,7 @@ pub(super) enum Urgency {
 pub(super) struct Evaluation<'a> {
     pub(super) me: NodeId,
     pub(super) bootstrap: &'a Bootstrap,
+    pub(super) successors: Option<&'a Successors>,
     pub(super) membership: &'a Membership,
     pub(super) status: &'a Status,
     pub(super) quorum: &'a Quorum,
@@ -118,7 +119,7 @@ impl Evaluation<'_> {
         !has_news
             && !self
                 .bootstrap
-                .refers_to(member.id, member.addr, &member.endpoints)
+                .refers_to(self.successors, member.id, member.addr, &member.endpoints)
     }
 
     /// Only one node at an address counts as alive, so a change to one concerns all.

@@ -44,7 +44,7 @@ impl Machine {
             return self.inhabited_clusters().find(|id| !known.contains(id));
         }
 
-        let is_bystander_of_conflict = matches!(self.bootstrap.decision(), Decision::Conflict(_))
+        let is_bystander_of_conflict = matches!(self.start.decision, Decision::Conflict(_))
             && self.bootstrap.cluster().is_none()
             && !self.has_stake()
             && !self.voters.succession.is_voter()

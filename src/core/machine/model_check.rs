@@ -315,7 +315,7 @@ impl SeedCheckModel {
 
         // A later refusal makes the seed silent again. With a key, an older agent cannot name its cluster.
         let is_discounted = is_of_other_cluster && !self.is_keyed && trace == [Answer, Wait, Wait];
-        let reasons = self.machine.bootstrap.decision().reasons();
+        let reasons = self.machine.start.decision.reasons();
         let is_named = reasons
             .iter()
             .any(|reason| reason.cause() == "incompatible_peer");

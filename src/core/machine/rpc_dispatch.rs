@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use super::server_liveness::LocalServerTracker;
 use crate::{
-    bootstrap::{Attestation, Bootstrap, Cluster, Reason},
+    bootstrap::{Attestation, Bootstrap, Cluster, Decision, Reason},
     gossip::Gossip,
     membership::{Member, Membership},
     membership_rpc::{
@@ -26,13 +26,14 @@ pub(super) struct AgentState<'a> {
 /// assigned so far.
 pub(super) fn own_status_report(
     bootstrap: &Bootstrap,
+    decision: &Decision,
     local: &LocalServerTracker,
     now: Instant,
 ) -> AgentStatusReport {
     // `server_comes` is true while the server is joining. `local.is_waiting` covers an empty server that keeps sending
     // heartbeats while it is told to wait.
     let is_waiting = bootstrap.server_comes(now) || local.is_waiting(now);
-    let reasons = bootstrap.decision().reasons();
+    let reasons = decision.reasons();
     let has_lost_data = reasons
         .iter()
         .any(|reason| matches!(reason, Reason::ServerStateLost { .. }));

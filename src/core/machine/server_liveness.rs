@@ -4,7 +4,8 @@ use std::time::{Duration, Instant};
 
 use crate::{
     bootstrap::{
-        Attestation, Bootstrap, Reason, Server, ServerJoinMethod, ServerReport, is_further,
+        Attestation, Bootstrap, Decision, Reason, Server, ServerJoinMethod, ServerReport,
+        is_further,
     },
     membership::held_back::HeldBack,
 };
@@ -155,8 +156,8 @@ impl LocalServerTracker {
     /// That is the case if a cluster is known, the server does not answer its driver's polls, and it is told to wait
     /// while it is empty, removed, or has faulty data. Other waits, such as the rollback guard's, do not count, because
     /// they also occur while a server runs.
-    pub(super) fn record_decision(&mut self, bootstrap: &Bootstrap) {
-        let reasons = bootstrap.decision().reasons();
+    pub(super) fn record_decision(&mut self, bootstrap: &Bootstrap, decision: &Decision) {
+        let reasons = decision.reasons();
         // `RemovedVoter` counts only without a driver. With one, a running learner has this reason too, until the
         // leader's agent contacts the learner's agent.
         let is_removed = bootstrap.config().entry == ServerJoinMethod::Free

@@ -13,9 +13,9 @@ use rand::RngExt as _;
 use super::{change_urgency::Urgency, *};
 use crate::{
     bootstrap::{
-        Attestation, BallotTiming, BootstrapPolicy, BootstrapRecord, Config, Contact,
+        Attestation, BallotTiming, BootstrapPolicy, BootstrapRecord, Config, Contact, Decision,
         DirectiveScope, EstablishedReport, FounderExpectation, SeedListing, ServerJoinMethod,
-        VoterRef,
+        ServerReport, VoterRef,
     },
     gossip::{Record, Settings, Timing},
     membership::{BootstrapSummary, Member, MemberStatus, Metadata},
@@ -850,7 +850,7 @@ fn establish_cluster_with_only_voter(machine: &mut Machine, voter: u8, now: Inst
         highest_number: None,
         adopt: false,
     };
-    machine.bootstrap.established(&report, now).unwrap();
+    machine.established(&report, now).unwrap();
     save(machine, now);
 }
 
@@ -860,6 +860,7 @@ fn receive_rpc_from(machine: &mut Machine, from: NodeId, bytes: &[u8], now: Inst
         gossip,
         membership,
         bootstrap,
+        start,
         server,
         ..
     } = machine;
@@ -868,7 +869,7 @@ fn receive_rpc_from(machine: &mut Machine, from: NodeId, bytes: &[u8], now: Inst
         gossip,
         membership,
         cluster: bootstrap.cluster(),
-        own_status: rpc_dispatch::own_status_report(bootstrap, server, now),
+        own_status: rpc_dispatch::own_status_report(bootstrap, &start.decision, server, now),
     };
     assert_eq!(
         rpc_dispatch::handle_rpc_message(rpc, state, from, bytes, now),
@@ -1059,7 +1060,7 @@ fn change_without_urgency_alters_no_answer() {
                 highest_number: None,
                 adopt: true,
             };
-            machine.bootstrap.established(&report, now).unwrap();
+            machine.established(&report, now).unwrap();
             save(&mut machine, now);
         }
 

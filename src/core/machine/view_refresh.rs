@@ -21,11 +21,11 @@ use crate::{
         held_back::HeldBack,
     },
     membership_rpc::AgentStatusReport,
-    mode::VoterSource,
     node::{Endpoints, NodeId, Role, Tags},
     quorum::Quorum,
     roster::Roster,
     seats::{Inventory, RenewalRefused, SuccessionMessage},
+    start::StartGate as _,
 };
 
 /// Maximum number of servers that an agent pings at once because it must be in direct contact with them to bootstrap.
@@ -163,7 +163,10 @@ impl Machine {
 
         let own = self.gossip.own_metadata();
         // A follower withholds its changes, because every member would have to verify and forward each one.
-        if self.bootstrap.is_follower() {
+        if self
+            .bootstrap
+            .is_follower(self.voters.roster.successors.as_ref())
+        {
             let me = (self.gossip.me().id, own.role);
             summary =
                 self.follower_summary
@@ -298,7 +301,7 @@ impl Machine {
 
     /// Returns what this agent tells other agents that ask for its status, such as the state of its local server.
     pub fn account(&self, now: Instant) -> AgentStatusReport {
-        rpc_dispatch::own_status_report(&self.bootstrap, &self.server, now)
+        rpc_dispatch::own_status_report(&self.bootstrap, &self.start.decision, &self.server, now)
     }
 
     /// Refreshes each active member's contact details (such as last contact and reachability) in the cached view, without
@@ -408,7 +411,7 @@ impl Machine {
     /// Runs the succession, by which the agents replace voters until a server lists them. Sends its messages, and
     /// announces its voter list in a reserved tag.
     pub(super) fn update_succession(&mut self, now: Instant) {
-        let reasons = self.bootstrap.decision().reasons();
+        let reasons = self.start.decision.reasons();
         self.voters.succession.intent.is_held_back = HeldBack::of_reasons(reasons).is_some();
 
         let view = surroundings!(self).view(&self.voters.succession);
@@ -435,7 +438,8 @@ impl Machine {
     /// Gives the local data its voter's place, on an operator's word that its former host no longer runs it. Returns
     /// false unless the data waits for that.
     pub fn declare_data_moved(&mut self, now: Instant) -> bool {
-        self.bootstrap().declare_data_moved(now)
+        let (bootstrap, successors) = self.parts();
+        bootstrap.declare_data_moved(successors, now)
     }
 
     /// Recomputes the bootstrap status and the quorum for API readers, and tells gossip who the voters are.
@@ -443,9 +447,7 @@ impl Machine {
         let me = self.gossip.me().id;
         let hosts = self.voters.succession.hosts();
         let stopped = former_host::stopped_agents(&self.bootstrap, me, hosts, &self.membership);
-        if self.bootstrap.set_stopped_agents(stopped, now) {
-            self.refresh_tracker.mark_outdated();
-        }
+        let has_stopped_agents = self.bootstrap.set_stopped_agents(stopped, now);
 
         let server = self.server.status(now);
         let certificate = self.shared_certificate();
@@ -460,19 +462,17 @@ impl Machine {
         );
         roster.track_restart(&self.voters.roster, now);
 
-        let follows_seats = succession.has_launcher() && roster.source == VoterSource::Agents;
-        let has_new_input = self.bootstrap.set_follows_seats(follows_seats, now)
-            | self
-                .bootstrap
-                .set_successors(roster.successors.clone(), now);
-        if has_new_input {
-            self.refresh_tracker.mark_outdated();
-        }
-
+        let has_new_input = has_stopped_agents
+            || roster.successors != self.voters.roster.successors
+            || roster.follows_seats != self.voters.roster.follows_seats;
         let cluster = roster.cluster.clone();
         let has_new_source = roster.source != self.voters.roster.source
             || roster.list.is_restarted != self.voters.roster.list.is_restarted;
         self.voters.roster = roster;
+        if has_new_input {
+            self.update_start(now);
+            self.refresh_tracker.mark_outdated();
+        }
 
         let published_voters = self
             .bootstrap_status
@@ -482,7 +482,7 @@ impl Machine {
         let has_new_voters = published_voters != cluster.as_ref().map(|known| &known.voters);
         self.bootstrap_status.update(Status {
             cluster,
-            ..Self::status(&self.bootstrap, server, certificate)
+            ..Self::status(&self.bootstrap, self.start.clone(), server, certificate)
         });
 
         // The view is stale if this node was recently paused or cut off. The `silent` members count as missing.
@@ -632,6 +632,7 @@ impl Machine {
         Evaluation {
             me: self.gossip.me().id,
             bootstrap: &self.bootstrap,
+            successors: self.voters.roster.successors.as_ref(),
             membership: &self.membership,
             status: &self.bootstrap_status,
             quorum: &self.quorum,

@@ -14,6 +14,7 @@ macro_rules! surroundings {
     ($machine:ident) => {
         $crate::machine::voter_succession::Surroundings {
             bootstrap: &$machine.bootstrap,
+            decision: &$machine.start.decision,
             membership: &$machine.membership,
             discovery: &$machine.seeds.discovery,
             has_key: $machine.gossip.keyring().is_some(),
@@ -27,6 +28,7 @@ pub(super) use surroundings;
 #[derive(Clone, Copy)]
 pub(super) struct Surroundings<'a> {
     pub(super) bootstrap: &'a Bootstrap,
+    pub(super) decision: &'a Decision,
     pub(super) membership: &'a Membership,
     pub(super) discovery: &'a Discovery,
     pub(super) has_key: bool,
@@ -70,7 +72,7 @@ impl<'a> Surroundings<'a> {
         self,
         succession: &Succession,
     ) -> Result<SuccessionView<'a>, NoPeers> {
-        let decision = self.bootstrap.decision();
+        let decision = self.decision;
         let has_other_data = matches!(
             decision.reasons(),
             [Reason::ClusterGivenUp { .. } | Reason::ServerDisagrees { .. }]

@@ -106,9 +106,7 @@ fn adopt(machine: &mut Machine, old: &Cluster, new: ClusterId, by: &Author, now:
         }
     }
 
-    machine
-        .bootstrap()
-        .replace_clusters(&replaced, Some(new), by, now);
+    machine.replace_clusters(&replaced, Some(new), by, now);
     // This passes the change on to gossip, and refreshes the machine's cached status.
     machine.finish_input(now);
 }

@@ -379,7 +379,7 @@ impl Fleet {
         };
 
         self.world.drive_machine(leader, |machine, now| {
-            machine.bootstrap().established(&report, now).unwrap();
+            machine.established(&report, now).unwrap();
         });
     }
 

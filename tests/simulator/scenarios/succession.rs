@@ -213,10 +213,7 @@ fn voter_list_from_a_server_overrides_the_one_that_the_agents_chose() {
         };
         let now = cluster.world.now;
         let reporters_agent = cluster.world.machine_mut(reporter).unwrap();
-        reporters_agent
-            .bootstrap()
-            .established(&report, now)
-            .unwrap();
+        reporters_agent.established(&report, now).unwrap();
 
         cluster.world.run_for(30 * SECOND);
         for host in &cluster.hosts {

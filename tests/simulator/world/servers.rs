@@ -483,7 +483,7 @@ impl Simulation {
                     highest_number: None,
                     adopt: false,
                 };
-                machine.bootstrap().established(&report, now).unwrap();
+                machine.established(&report, now).unwrap();
                 self.drain(node);
             }
             Decision::Resume(group) | Decision::Join(group) => {

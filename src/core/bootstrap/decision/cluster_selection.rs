@@ -1,11 +1,8 @@
 //! Determines which cluster the local server belongs to, even if several clusters are active.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::SocketAddr,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::{DecisionContext, inputs::DecisionInputs, rollback_guard};
+use super::inputs::DecisionInputs;
 use crate::{
     bootstrap::{
         cluster::{
@@ -49,7 +46,7 @@ pub(crate) fn select_own_cluster(
     inputs: &DecisionInputs,
     active: &ActiveClusters<'_>,
 ) -> Option<ClusterId> {
-    DecisionContext {
+    Selector {
         saved,
         inputs,
         active,
@@ -79,12 +76,18 @@ pub(crate) fn bypasses_founders(
     only_joins && !names_eligible_server && has_eligible_peer
 }
 
-impl DecisionContext<'_> {
+struct Selector<'a> {
+    saved: &'a BootstrapRecord,
+    inputs: &'a DecisionInputs,
+    active: &'a ActiveClusters<'a>,
+}
+
+impl Selector<'_> {
     /// Selects the cluster that this node belongs to. With `--cluster-id`, only that cluster qualifies. Otherwise the
     /// first choice is the cluster that the local server is already part of, and the second is the only active cluster.
     /// The last choice is a cluster with this node as an initial member, if the competing clusters are overrides that
     /// no server reports and that consist only of join-only servers.
-    pub(crate) fn select_cluster(&self) -> Option<ClusterId> {
+    fn select_cluster(&self) -> Option<ClusterId> {
         let clusters = &self.active.clusters;
         if let Some(pinned) = self.inputs.pinned_cluster() {
             return clusters.contains_key(&pinned).then_some(pinned);
@@ -130,40 +133,6 @@ impl DecisionContext<'_> {
         evidence.reporters.is_empty()
             && initial_config.operator().is_some()
             && initial_config.ids().all(only_joins)
-    }
-
-    /// Returns true if the local server has data and nothing links that data to this cluster. Joining could discard the
-    /// data or merge two clusters.
-    pub(crate) fn holds_unidentified_data(&self, cluster: &Cluster) -> bool {
-        let Self {
-            saved,
-            inputs,
-            active,
-        } = self;
-        let Some(server) = inputs.server_with_data() else {
-            return false;
-        };
-        // Only a cluster id in the server's report identifies the data here, and `other_cluster_reason` checks that it
-        // is the right one. etcd data whose derived id was not accepted has none, so the checks below apply.
-        if server.cluster_id.is_some() {
-            return false;
-        }
-
-        // The data is linked to the cluster if the leader's agent lists the server, or if it was started in the
-        // cluster.
-        let admission = inputs.admission_status(cluster.id);
-        let is_admitted = admission.is_some_and(|status| status.is_listed);
-        if is_admitted || saved.may_have_started_in(cluster.id) {
-            return false;
-        }
-
-        // An agent that has lost its own state recognises a member by its server id or its endpoints.
-        let holders = active.holders(cluster.id, &|id| inputs.is_alive(id));
-        let is_local =
-            |voter| rollback_guard::agent_of(voter, cluster, inputs) == Some(saved.node_id());
-        let is_recognised =
-            holders.contains_key(&server.server_id) || cluster.voters.iter().any(is_local);
-        !is_recognised
     }
 
     /// Returns the active cluster that the local server belongs to, even if other clusters have the same name.
@@ -218,66 +187,5 @@ impl DecisionContext<'_> {
             }
         }
         None
-    }
-
-    /// Returns true if this node consents to being an initial member of the cluster: it accepted the initial
-    /// configuration, its server was already told to start, or the configuration matches its own bootstrap settings.
-    /// Other nodes' signatures are not enough, because any node can sign a configuration that names others.
-    pub(crate) fn consents_to_be_founder(&self, cluster: &Cluster) -> bool {
-        self.is_acceptable_config(cluster)
-            || self.saved.has_accepted(cluster.id)
-            || self.saved.may_have_started_in(cluster.id)
-    }
-
-    /// Returns true if this node can agree to the cluster's initial configuration without having voted for it.
-    ///
-    /// - With a certificate, the configuration must be an override, or have been chosen under this node's own bootstrap
-    ///   settings.
-    /// - If the cluster has no initial configuration, this node must have no bootstrap settings either. This is only a
-    ///   fallback: the decision asks for the consent of initial members, and such a cluster has none.
-    /// - A configuration without a certificate predates key-based ids. It must be this node's own from before the
-    ///   upgrade, or an override while there is a gossip key, or have the expected number of initial members.
-    fn is_acceptable_config(&self, cluster: &Cluster) -> bool {
-        let Self { saved, inputs, .. } = self;
-        let own_expectation = inputs.config().terms.as_ref();
-        let is_override = cluster
-            .initial_config
-            .as_ref()
-            .is_some_and(|initial_config| initial_config.operator().is_some());
-
-        if let Some(certificate) = saved.replicated_state.initial_configs.get(&cluster.id) {
-            let (_, expectation) = certificate.terms();
-            return is_override || own_expectation == Some(expectation);
-        }
-        let Some(initial_config) = &cluster.initial_config else {
-            return own_expectation.is_none();
-        };
-
-        // A configuration without a certificate records no bootstrap settings, so only its size can be compared.
-        let own_origin = saved.authority().former_ids().own();
-        let was_own_cluster =
-            own_origin.is_some_and(|origin| origin.cluster_id == Some(cluster.id));
-        let is_trusted_override = is_override && saved.trusts_remote_directives();
-        let has_expected_size = own_expectation
-            .is_some_and(|expectation| expectation.expect() == initial_config.founders().len());
-        was_own_cluster || is_trusted_override || has_expected_size
-    }
-
-    /// Returns the address of another live agent that had the same node id as this one before both were upgraded to
-    /// key-based ids. That means that a state file was copied.
-    ///
-    /// Without gossip encryption, any host could make that claim. The result is then `None` if the local server has
-    /// data, so that a false claim cannot keep it from starting.
-    pub(crate) fn other_holder_of_former_id(&self) -> Option<SocketAddr> {
-        let Self { saved, inputs, .. } = self;
-        let has_key = saved.trusts_remote_directives();
-        if !has_key && inputs.server_holds_data() {
-            return None;
-        }
-
-        let former_id = saved.former_id()?;
-        let mut claimants = saved.authority().former_ids().claimants(former_id);
-        let other = claimants.find(|id| *id != saved.node_id() && inputs.is_alive(*id))?;
-        Some(inputs.peer_view().nodes.get(&other)?.founder.addr)
     }
 }

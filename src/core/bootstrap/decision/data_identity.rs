@@ -8,12 +8,10 @@
 //!
 //! If an agent that remembers the cluster's original id appears later, the original id wins.
 
-use super::{inputs::DecisionInputs, instruction::Group, reason::Reason};
+use super::{inputs::DecisionInputs, reason::Reason};
 use crate::bootstrap::{
-    cluster::{Cluster, Voter, initial_config::ClusterId},
-    peer_view::Attestation,
-    replicated::active_clusters::ActiveClusters,
-    server_report::ServerReport,
+    cluster::initial_config::ClusterId, peer_view::Attestation,
+    replicated::active_clusters::ActiveClusters, server_report::ServerReport,
     storage::record::BootstrapRecord,
 };
 
@@ -168,53 +166,5 @@ fn set_cluster(inputs: &mut DecisionInputs, id: ClusterId) {
             cluster_id: Some(id),
             ..server
         });
-    }
-}
-
-/// Completes `group` for a server with data, in a cluster whose voter list no server has published. If the cluster is
-/// resumed from its data, the servers that hold that data stand in for the voters.
-///
-/// # Errors
-/// For a cluster that is resumed from its data, returns the reason to wait unless the live ones among those servers are
-/// a majority of the expected number, and include the local server. For any other, `group` is returned unchanged.
-pub(super) fn group_from_data(
-    saved: &BootstrapRecord,
-    inputs: &DecisionInputs,
-    active: &ActiveClusters<'_>,
-    cluster: &Cluster,
-    group: Group,
-) -> Result<Group, Reason> {
-    let is_alive = |id| inputs.is_alive(id);
-    let reports = active
-        .authority
-        .authoritative_reports(cluster.id, None, &is_alive);
-    // The cluster is resumed from its data if no server has reported it as running, and its id is the derived one.
-    let is_resumed_from_data = reports.is_empty() && derived_id(inputs) == Some(cluster.id);
-    if !is_resumed_from_data {
-        return Ok(group);
-    }
-
-    // Copies of one member's data have the same server id, so they count once.
-    let mut voters = Vec::new();
-    for holder in active.holders(cluster.id, &is_alive).into_values() {
-        if is_alive(holder)
-            && let Some(agent) = inputs.announced(holder)
-        {
-            // Only the agent's id, name and endpoints are known. The ordinal 0 is a placeholder that `None` overrides.
-            voters.push(Voter {
-                ordinal: None,
-                ..Voter::founder(0, agent)
-            });
-        }
-    }
-
-    let expectation = inputs.config().terms.as_ref();
-    let expected = expectation.map_or(0, |expectation| expectation.expect());
-    let is_majority = voters.len() > expected / 2;
-    let includes_local_server = voters.iter().any(|voter| voter.id == Some(saved.node_id()));
-    if is_majority && includes_local_server {
-        Ok(Group { voters, ..group })
-    } else {
-        Err(Reason::ServerHoldsData)
     }
 }

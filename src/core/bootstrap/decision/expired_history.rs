@@ -5,10 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{
-    inputs::DecisionInputs,
-    reason::{Reason, list_format::DisplayList, wait_cause::WaitCause},
-};
+use super::inputs::DecisionInputs;
 use crate::{
     bootstrap::{
         cluster::{Cluster, initial_config::ClusterId},
@@ -49,46 +46,6 @@ impl KnownVoters {
             ids,
         }
     }
-}
-
-/// Returns the reason to wait for a voter that a later list omits, if this node cannot verify that list and most of its
-/// fellow voters are gone. The reports that led from its list to the later one may have expired.
-pub(crate) fn unverified_removal(
-    cluster: &Cluster,
-    record: &BootstrapRecord,
-    inputs: &DecisionInputs,
-) -> Option<Reason> {
-    let me = inputs.own_entry();
-    if !cluster.has_voter(me.id) {
-        return None;
-    }
-
-    let state = &record.replicated_state;
-    let latest = state
-        .server_reports()
-        .filter(|(reporter, _)| !state.is_gone(**reporter))
-        .filter_map(|(_, report)| report.group.as_ref())
-        .filter(|list| list.cluster_id == cluster.id && !list.voters.is_empty())
-        .max_by_key(|list| list.version())?;
-
-    let authority = record.authority();
-    let agent_of = |voter| authority.current_agent_of(voter, cluster.id, &|id| inputs.is_alive(id));
-    let is_listed = latest.voters.iter().any(|it| it.is(me.id, &me.endpoints))
-        || latest.voter_ids().any(|voter| agent_of(voter) == me.id);
-    if is_listed {
-        return None;
-    }
-
-    let known = KnownVoters::of(record, inputs, cluster.id);
-    if known.has_live_majority || known.version >= latest.version() {
-        return None;
-    }
-
-    let details = DisplayList(latest.voters.clone()).to_string();
-    let remedy = "if those are the voters now, move the server's data aside, and run \
-                  `chronik-agent bootstrap reset --i-will-lose-data` on this host; otherwise start \
-                  the other voters' agents";
-    Some(WaitCause::REMOVAL_UNVERIFIED.reason(&details, remedy))
 }
 
 /// The check, once for each start of the agent, that the local server has not missed a part of the history that has expired.

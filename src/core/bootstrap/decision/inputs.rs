@@ -12,7 +12,6 @@ use super::{
     all_founders_empty_check::SERVER_WAITING_TTL,
     reason::Reason,
     recovery::PendingRecovery,
-    successors::Successors,
 };
 use crate::{
     bootstrap::{
@@ -62,7 +61,8 @@ pub(crate) struct DecisionInputs {
     is_empty_since_removal: bool,
     /// The request that the local server recover the cluster as its only voter.
     recovery: Option<PendingRecovery>,
-    turnover: HostTurnover,
+    /// The earlier agents of the local data whose hosts no longer run it.
+    stopped_agents: BTreeSet<NodeId>,
     storage: StorageHealth,
 }
 
@@ -73,17 +73,6 @@ struct ServerDissent {
     misreported: Option<ClusterId>,
     /// The local server's own voter list, kept for comparison with the list that the agents use.
     server_list: Option<EstablishedReport>,
-}
-
-/// What follows from the departure of hosts, which is judged outside this protocol.
-#[derive(Debug, Clone, Default)]
-struct HostTurnover {
-    /// The voters of this cluster, if it has no server and its agents have changed them.
-    successors: Option<Successors>,
-    /// True if a launcher starts the local server only on an answer about its seat.
-    follows_seats: bool,
-    /// The earlier agents of the local data whose hosts no longer run it.
-    stopped_agents: BTreeSet<NodeId>,
 }
 
 /// The condition of the persistent state.
@@ -132,7 +121,7 @@ impl DecisionInputs {
             admission_status: AdmissionStatusCache::default(),
             is_empty_since_removal: false,
             recovery: None,
-            turnover: HostTurnover::default(),
+            stopped_agents: BTreeSet::new(),
             storage: StorageHealth::default(),
         };
         // This adds the node itself to the electorate.
@@ -144,36 +133,15 @@ impl DecisionInputs {
         &self.config
     }
 
-    pub(crate) fn successors(&self, cluster_id: ClusterId) -> Option<&Successors> {
-        let successors = self.turnover.successors.as_ref()?;
-        (successors.cluster_id == cluster_id).then_some(successors)
-    }
-
-    /// Returns true if they have changed.
-    pub(crate) fn set_successors(&mut self, successors: Option<Successors>) -> bool {
-        let has_changed = self.turnover.successors != successors;
-        self.turnover.successors = successors;
-        has_changed
-    }
-
-    pub(crate) fn follows_seats(&self) -> bool {
-        self.turnover.follows_seats
-    }
-
-    /// Returns true if that has changed.
-    pub(crate) fn set_follows_seats(&mut self, follows_seats: bool) -> bool {
-        std::mem::replace(&mut self.turnover.follows_seats, follows_seats) != follows_seats
-    }
-
     /// Returns true if `id` is an earlier agent of the local data, and its host no longer runs that data.
     pub(crate) fn has_stopped(&self, id: NodeId) -> bool {
-        self.turnover.stopped_agents.contains(&id) && !self.is_alive(id)
+        self.stopped_agents.contains(&id) && !self.is_alive(id)
     }
 
     /// Returns true if they have changed.
     pub(crate) fn set_stopped_agents(&mut self, agents: BTreeSet<NodeId>) -> bool {
-        let has_changed = self.turnover.stopped_agents != agents;
-        self.turnover.stopped_agents = agents;
+        let has_changed = self.stopped_agents != agents;
+        self.stopped_agents = agents;
         has_changed
     }
 

@@ -6,10 +6,7 @@
 //!
 //! This applies to data that a launcher is about to start beside a driver. A server that already runs is only reported.
 
-use super::{
-    inputs::DecisionInputs,
-    reason::{Reason, wait_cause::WaitCause},
-};
+use super::inputs::DecisionInputs;
 use crate::{
     bootstrap::{
         cluster::{Cluster, Voter},
@@ -89,20 +86,6 @@ impl<'a> MovedData<'a> {
             .iter()
             .map(|id| (*id, is_here && voter.id == Some(*id)))
             .collect()
-    }
-
-    /// Returns why the server waits until the claim has been saved.
-    pub(super) fn wait_reason(&self, inputs: &DecisionInputs) -> Reason {
-        let Self::OfVoter { voter, agents } = self else {
-            return Reason::ServerHoldsData;
-        };
-        if agents.iter().all(|id| inputs.has_stopped(*id)) {
-            return inputs.fault().cloned().unwrap_or(Reason::Saving);
-        }
-
-        let remedy = "keep this data; if that host has not run the server since the data left it, and never \
-                      will, run `chronik-agent clone resume` on this one";
-        WaitCause::DATA_MOVED.reason(&voter.to_string(), remedy)
     }
 }
 

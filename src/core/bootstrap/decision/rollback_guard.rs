@@ -8,17 +8,19 @@
 //! A majority that returns from an outage also waits for the other voters' agents, because one of them may have been
 //! recovered meanwhile. Only that wait is bounded.
 
-use std::{borrow::Cow, collections::BTreeSet, time::Instant};
+use std::{
+    borrow::Cow,
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
 
 use super::{
-    DecisionOutcome,
-    inputs::DecisionInputs,
-    reason::{Reason, list_format::DisplayList, wait_cause::WaitCause},
-    reused_endpoint::needs_current_voters,
+    inputs::DecisionInputs, reused_endpoint::needs_current_voters, successors::Successors,
 };
 use crate::{
     bootstrap::{
         cluster::{Cluster, Voter, initial_config::ClusterId},
+        config::BallotTiming,
         storage::{record::BootstrapRecord, start_history::is_further},
     },
     node::NodeId,
@@ -62,14 +64,14 @@ pub(crate) struct RollbackGuard {
 }
 
 /// The voters whose agents have not yet confirmed that the local server's data is not from an older snapshot.
-struct UnansweredVoters<'a> {
+pub(crate) struct UnansweredVoters<'a> {
     /// The voters whose answers would count towards `need`: all silent ones while a majority is lacking, and after that
     /// only those whose agents are alive.
-    voters: Vec<&'a Voter>,
+    pub(crate) voters: Vec<&'a Voter>,
     /// How many more of these voters' agents must answer before a rollback of the local data can be ruled out.
-    need: usize,
+    pub(crate) need: usize,
     /// All voters whose agents have not answered, including those whose answers are not needed.
-    silent: Vec<&'a Voter>,
+    pub(crate) silent: Vec<&'a Voter>,
 }
 
 /// What the rollback check of a cluster does next.
@@ -122,12 +124,11 @@ impl RollbackGuard {
     /// Returns true while the local server must wait for peers to answer the rollback check.
     pub(crate) fn is_waiting(
         &self,
-        cluster: &Cluster,
+        witnesses: &Witnesses<'_>,
         record: &BootstrapRecord,
         inputs: &DecisionInputs,
     ) -> bool {
-        !self.checked.contains(&cluster.id)
-            && guard_applies(&with_witnesses(cluster, inputs), record, inputs)
+        !self.has_finished(witnesses.cluster.id) && guard_applies(witnesses, record, inputs)
     }
 
     /// Returns the time at which [`Self::advance`] has requests to repeat.
@@ -135,11 +136,11 @@ impl RollbackGuard {
         self.retry_at
     }
 
-    /// Advances the rollback check of `cluster`, and returns the agents to ask now. The result is empty if there is no
+    /// Advances the rollback check, and returns the agents to ask now. The result is empty if there is no
     /// cluster, if the check is idle, has finished or only searches, or during the backoff between requests.
     pub(crate) fn advance(
         &mut self,
-        cluster: Option<&Cluster>,
+        witnesses: Option<&Witnesses<'_>>,
         record: &BootstrapRecord,
         inputs: &DecisionInputs,
         now: Instant,
@@ -147,19 +148,19 @@ impl RollbackGuard {
         let timing = inputs.config().timing;
         let search_until = *self
             .search_until
-            .get_or_insert(now + SEARCH_FACTOR * timing.patience);
+            .get_or_insert(now + Self::search_time(timing));
 
         // Taking the retry time stops the timer. Only the `Search` and `Ask` steps below set it again.
         let scheduled_retry = self.retry_at.take();
-        let Some(cluster) = cluster else {
+        let Some(witnesses) = witnesses else {
             return Vec::new();
         };
 
         let may_search = now < search_until;
-        match self.next_step(&with_witnesses(cluster, inputs), record, inputs, may_search) {
+        match self.next_step(witnesses, record, inputs, may_search) {
             NextStep::Idle => Vec::new(),
             NextStep::Finish => {
-                self.checked.insert(cluster.id);
+                self.checked.insert(witnesses.cluster.id);
                 Vec::new()
             }
             NextStep::Search => {
@@ -180,14 +181,15 @@ impl RollbackGuard {
         }
     }
 
-    /// Decides how the check of `cluster` goes on. `may_search` is true until the search for a recovered cluster ends.
+    /// Decides how the check goes on. `may_search` is true until the search for a recovered cluster ends.
     fn next_step(
         &self,
-        cluster: &Cluster,
+        witnesses: &Witnesses<'_>,
         record: &BootstrapRecord,
         inputs: &DecisionInputs,
         may_search: bool,
     ) -> NextStep {
+        let cluster = &witnesses.cluster;
         if self.checked.contains(&cluster.id) {
             return NextStep::Idle;
         }
@@ -214,7 +216,7 @@ impl RollbackGuard {
 
         // A voter's agent asks even if the guard does not hold its server back at present. With a blocking fault it
         // does not, because it would ignore the answers.
-        let needs_answers = is_voter || guard_applies(cluster, record, inputs);
+        let needs_answers = is_voter || guard_applies(witnesses, record, inputs);
         let agents_to_ask: Vec<NodeId> = unanswered
             .voters
             .iter()
@@ -227,80 +229,24 @@ impl RollbackGuard {
         NextStep::Ask(agents_to_ask)
     }
 
-    /// Replaces a decision that would start the server with `wait`, unless peers have confirmed that its data was not
-    /// rolled back.
-    pub(crate) fn restrict(
-        &self,
-        outcome: &mut DecisionOutcome,
-        cluster: Option<&Cluster>,
-        saved: &BootstrapRecord,
-        inputs: &DecisionInputs,
-    ) {
-        let starts_server = outcome.decision.group().is_some();
-        if starts_server
-            && let Some(cluster) = cluster
-            && let Some(reason) = self.wait_reason(&with_witnesses(cluster, inputs), saved, inputs)
-        {
-            outcome.replace_with_wait(vec![reason]);
-        }
+    /// Returns true if the recorded progress has grown since this agent started.
+    pub(crate) fn has_progress_grown(&self, record: &BootstrapRecord) -> bool {
+        is_further(recorded_progress(record), self.progress_at_start)
     }
 
-    /// Returns the reason why the guard keeps the local server from starting, if it does.
-    fn wait_reason(
-        &self,
-        cluster: &Cluster,
-        saved: &BootstrapRecord,
-        inputs: &DecisionInputs,
-    ) -> Option<Reason> {
-        // If the recorded progress has grown since startup although the server has not reported, the higher value came
-        // from a peer's copy of an earlier report. This agent's own state was therefore rolled back.
-        let has_progress_grown = is_further(recorded_progress(saved), self.progress_at_start);
-        if inputs.server().is_none() && has_progress_grown {
-            let remedy = "start the server through `chronik-agent exec`, or send its data status \
-                          with PUT /v1/server";
-            return Some(WaitCause::AGENT_ROLLED_BACK.reason("", remedy));
-        }
+    /// Returns true if the check of this cluster has finished.
+    pub(crate) fn has_finished(&self, id: ClusterId) -> bool {
+        self.checked.contains(&id)
+    }
 
-        if self.open.contains(&cluster.id) || !guard_applies(cluster, saved, inputs) {
-            return None;
-        }
-        // With such a fault the agent asks no peer, so the fault is the real obstacle.
-        if let Some(fault) = inputs.blocking_fault() {
-            return Some(fault.clone());
-        }
+    /// Returns true if the answers of that check are also saved.
+    pub(crate) fn is_open(&self, id: ClusterId) -> bool {
+        self.open.contains(&id)
+    }
 
-        let UnansweredVoters {
-            voters,
-            need,
-            silent,
-        } = self.unanswered_voters(cluster, saved, inputs);
-        if need == 0 {
-            // Enough agents have answered. The guard is either still looking for a recovered cluster among the silent
-            // voters, or has finished and waits for the answers to be saved.
-            let is_searching = !silent.is_empty() && !self.checked.contains(&cluster.id);
-            if !is_searching {
-                return Some(Reason::Saving);
-            }
-
-            let limit = (SEARCH_FACTOR * inputs.config().timing.patience).as_secs();
-            let details = DisplayList(silent).to_string();
-            let remedy = format!("nothing to do, the server starts within {limit} s");
-            return Some(WaitCause::RECOVERY_CHECK.reason(&details, &remedy));
-        }
-
-        // An empty newcomer waits for an up-to-date voter list, which shows whether a voter has its endpoints.
-        let cause = if needs_current_voters(cluster, saved, inputs) {
-            WaitCause::VOTER_LIST_CHECK
-        } else {
-            WaitCause::ROLLBACK_CHECK
-        };
-        let details = format!(
-            "{need} more of these voters' agents ({})",
-            DisplayList(voters)
-        );
-        let remedy = "start those agents, or check the network and --retry-join; if they are \
-                      permanently lost, see \"Rollback guard\" in docs/bootstrapping.md";
-        Some(cause.reason(&details, remedy))
+    /// Returns the longest time for which a returning voter looks for a recovered cluster.
+    pub(crate) fn search_time(timing: BallotTiming) -> Duration {
+        SEARCH_FACTOR * timing.patience
     }
 
     /// Returns the voters whose agents must still answer before a rollback of the local data can be ruled out.
@@ -308,7 +254,7 @@ impl RollbackGuard {
     /// A majority of the voters' agents must answer, counting this one. That majority may itself be out of date, so
     /// every live voter's agent must answer too. A peer that advertises the same state digest must still be asked: a
     /// rolled-back agent reuses report sequence numbers, so equal digests do not prove equal state.
-    fn unanswered_voters<'a>(
+    pub(crate) fn unanswered_voters<'a>(
         &self,
         cluster: &'a Cluster,
         record: &BootstrapRecord,
@@ -355,23 +301,37 @@ impl RollbackGuard {
     }
 }
 
-/// Returns `cluster` with the voters whose agents the guard asks.
+/// A cluster, with the voters whose agents the guard asks.
 ///
 /// Those are the successors, because the initial members may be gone. While only the initial members have a live
 /// majority, their servers may have a quorum, so the agents' own list must not hold them back.
-fn with_witnesses<'a>(cluster: &'a Cluster, inputs: &DecisionInputs) -> Cow<'a, Cluster> {
-    let has_live_majority = |voters: &[Voter]| {
-        let ids = voters.iter().filter_map(|voter| voter.id);
-        ids.filter(|id| inputs.is_alive(*id)).count() > voters.len() / 2
-    };
+pub(crate) struct Witnesses<'a> {
+    pub(crate) cluster: Cow<'a, Cluster>,
+    has_successors: bool,
+}
 
-    match inputs.successors(cluster.id) {
-        Some(successors)
-            if has_live_majority(&successors.voters) || !has_live_majority(&cluster.voters) =>
-        {
-            Cow::Owned(successors.apply_to(cluster))
+impl<'a> Witnesses<'a> {
+    pub(crate) fn of(
+        cluster: &'a Cluster,
+        successors: Option<&Successors>,
+        inputs: &DecisionInputs,
+    ) -> Self {
+        let has_live_majority = |voters: &[Voter]| {
+            let ids = voters.iter().filter_map(|voter| voter.id);
+            ids.filter(|id| inputs.is_alive(*id)).count() > voters.len() / 2
+        };
+
+        let successors = Successors::of(successors, cluster.id);
+        let asked = successors.filter(|successors| {
+            has_live_majority(&successors.voters) || !has_live_majority(&cluster.voters)
+        });
+        Self {
+            cluster: match asked {
+                Some(successors) => Cow::Owned(successors.apply_to(cluster)),
+                None => Cow::Borrowed(cluster),
+            },
+            has_successors: successors.is_some(),
         }
-        Some(_) | None => Cow::Borrowed(cluster),
     }
 }
 
@@ -401,7 +361,11 @@ pub(crate) fn agent_of(
 
 /// Returns true if the local server must wait for peers to confirm that its data was not rolled back. Returns false if
 /// no answer from a peer could prevent the start.
-fn guard_applies(cluster: &Cluster, record: &BootstrapRecord, inputs: &DecisionInputs) -> bool {
+pub(crate) fn guard_applies(
+    witnesses: &Witnesses<'_>,
+    record: &BootstrapRecord,
+    inputs: &DecisionInputs,
+) -> bool {
     // If the server has not reported, the guard applies only if this agent has recorded progress for it before.
     let Some(server) = inputs.server() else {
         return recorded_progress(record).is_some();
@@ -415,11 +379,12 @@ fn guard_applies(cluster: &Cluster, record: &BootstrapRecord, inputs: &DecisionI
 
     // The server is empty. A voter must still be checked, because the host may have been reverted to a snapshot from
     // before its first start. A retried start request is exempt, because it has already passed the guard.
+    let cluster = &witnesses.cluster;
     let is_retry = record
         .start_history(cluster.id)
         .is_some_and(|history| inputs.is_repeated_start_request(history));
     let me = record.node_id();
-    let may_still_be_counted = cluster.has_founder(me) && inputs.successors(cluster.id).is_some();
+    let may_still_be_counted = cluster.has_founder(me) && witnesses.has_successors;
     let is_unchecked_voter = (cluster.has_voter(me) || may_still_be_counted) && !is_retry;
     // An empty newcomer is checked if only an up-to-date voter list can show that no old voter had its endpoints.
     is_unchecked_voter || needs_current_voters(cluster, record, inputs)

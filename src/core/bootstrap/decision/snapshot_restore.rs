@@ -3,11 +3,7 @@
 //! A restore starts a new log, and usually gives the cluster a new identity. It discards the writes since the snapshot,
 //! so the servers wait until an operator confirms it with `bootstrap adopt`.
 
-use super::{
-    data_identity,
-    inputs::DecisionInputs,
-    reason::{Reason, wait_cause::WaitCause},
-};
+use super::{data_identity, inputs::DecisionInputs};
 use crate::bootstrap::{
     cluster::Cluster,
     replicated::signed_server_report::{GroupReport, ListIndex, VoterListGeneration},
@@ -16,7 +12,7 @@ use crate::bootstrap::{
 
 /// Returns true if the local server's log has only the entries that a restore writes, one for each member. A member
 /// that has ever had a leader has more, and one whose join was interrupted has none.
-fn is_freshly_restored(cluster: &Cluster, inputs: &DecisionInputs) -> bool {
+pub(crate) fn is_freshly_restored(cluster: &Cluster, inputs: &DecisionInputs) -> bool {
     let founders = cluster
         .initial_config
         .as_ref()
@@ -25,19 +21,6 @@ fn is_freshly_restored(cluster: &Cluster, inputs: &DecisionInputs) -> bool {
     let last_index = inputs.server().and_then(|server| server.starts);
     data_identity::derived_id(inputs).is_some()
         && last_index.is_some_and(|index| (1..=members).contains(&index))
-}
-
-/// Returns the reason to wait for a server whose log is shorter than before because it was restored under its previous
-/// identity. Such data may be the only good copy, so it is not reported as outdated.
-pub(super) fn unconfirmed_reason(cluster: &Cluster, inputs: &DecisionInputs) -> Option<Reason> {
-    if !is_freshly_restored(cluster, inputs) {
-        return None;
-    }
-
-    let remedy = "if all servers were restored, run `chronik-agent bootstrap adopt` on one of \
-                  them; if the cluster still runs, move this data aside so that the server can \
-                  rejoin as a new member";
-    Some(WaitCause::SNAPSHOT_RESTORED.reason("", remedy))
 }
 
 /// Returns true if the local server's data is freshly restored, and an operator has named it as a voter since it last

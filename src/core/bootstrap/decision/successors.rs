@@ -16,6 +16,11 @@ pub struct Successors {
 }
 
 impl Successors {
+    /// Returns the `successors`, unless they are those of another cluster than `id`.
+    pub(crate) fn of(successors: Option<&Self>, id: ClusterId) -> Option<&Self> {
+        successors.filter(|successors| successors.cluster_id == id)
+    }
+
     pub(crate) fn apply_to(&self, cluster: &Cluster) -> Cluster {
         Cluster {
             id: cluster.id,

@@ -9,11 +9,12 @@ use std::{
 use rand::{SeedableRng as _, rngs::StdRng};
 
 use crate::bootstrap::{
-    Ballot, Body, Bootstrap, BootstrapRecord, Certificate, Config, DirectiveScope,
-    EstablishedReport, InitialConfig, Message, PeerView, ReplicatedState, ReplicatedStateResponse,
-    ServerReport, VoterRef, VoterReport,
+    Ballot, Body, BootstrapRecord, Certificate, Config, DirectiveScope, EstablishedReport,
+    InitialConfig, Message, PeerView, ReplicatedState, ReplicatedStateResponse, ServerReport,
+    VoterRef, VoterReport,
     fixture::{certify, config, founder, id, key, name, peer_entry},
 };
+use crate::start::fixture::Agent as AgentState;
 
 /// The cluster, whose initial members are hosts 0 to 2.
 pub(crate) static CLUSTER: LazyLock<Certificate> = LazyLock::new(|| {
@@ -32,7 +33,7 @@ pub(crate) const STARTS_AS_VOTER: u64 = 2;
 
 pub(crate) struct Agent {
     pub(crate) host: usize,
-    pub(crate) machine: Bootstrap,
+    pub(crate) machine: AgentState,
     pub(crate) now: Instant,
 }
 
@@ -51,7 +52,7 @@ impl Agent {
             directive_scope: scope,
             ..config(host)
         };
-        let machine = Bootstrap::new(config, record, now, StdRng::seed_from_u64(7));
+        let machine = AgentState::new(config, record, now, StdRng::seed_from_u64(7));
 
         let mut agent = Self { host, machine, now };
         agent.save();

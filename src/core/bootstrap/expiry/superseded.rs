@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::{
     bootstrap::{
         cluster::{Cluster, initial_config::ClusterId},
-        decision::{cluster_selection, inputs::DecisionInputs},
+        decision::{cluster_selection, inputs::DecisionInputs, successors::Successors},
         legacy::report_fields::MigrationOrigin,
         replicated::{
             authoritative_reports::AuthoritativeReport,
@@ -34,7 +34,11 @@ pub(super) struct CurrentCluster<'a> {
 
 impl<'a> CurrentCluster<'a> {
     /// Returns `None` if this node knows no cluster, or cannot choose among several.
-    pub(super) fn select(record: &'a BootstrapRecord, inputs: &DecisionInputs) -> Option<Self> {
+    pub(super) fn select(
+        record: &'a BootstrapRecord,
+        inputs: &DecisionInputs,
+        successors: Option<&Successors>,
+    ) -> Option<Self> {
         let is_alive = |id| inputs.is_alive(id);
         let active = record.active_clusters();
         let id = cluster_selection::select_own_cluster(record, inputs, &active)?;
@@ -47,8 +51,7 @@ impl<'a> CurrentCluster<'a> {
         }
         abandoned.retain(|other| !active.clusters.contains_key(other));
 
-        let successors = inputs
-            .successors(id)
+        let successors = Successors::of(successors, id)
             .into_iter()
             .flat_map(|successors| &successors.voters);
         let authority = record.authority();

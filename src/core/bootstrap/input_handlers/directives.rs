@@ -62,7 +62,7 @@ impl Bootstrap {
         }
 
         self.broadcast_state();
-        self.finish_input(now);
+        self.advance(now);
         Ok(id)
     }
 
@@ -80,6 +80,6 @@ impl Bootstrap {
     ) {
         self.paxos.issue_directive(action, by);
         self.push_state(self.inputs.peer_ids());
-        self.finish_input(now);
+        self.advance(now);
     }
 }

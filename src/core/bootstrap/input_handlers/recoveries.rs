@@ -6,7 +6,7 @@ use crate::bootstrap::{
     Bootstrap,
     cluster::{Voter, initial_config::ClusterId},
     decision::{
-        reason::wait_cause::WaitCause,
+        instruction::Decision,
         recovery::{self, CancelRefused, PendingRecovery, RecoveryRequest},
     },
     operator::{author::Author, directive::DirectiveAction},
@@ -23,7 +23,12 @@ impl Bootstrap {
     /// # Errors
     /// Fails if this node is not trusted to report the cluster's voters, or if it belongs to or is pinned to a
     /// different cluster.
-    pub fn recover(&mut self, cluster_id: ClusterId, now: Instant) -> Result<(), ReportRefused> {
+    pub(crate) fn recover(
+        &mut self,
+        cluster_id: ClusterId,
+        decision: &Decision,
+        now: Instant,
+    ) -> Result<(), ReportRefused> {
         let report = EstablishedReport {
             cluster_id,
             config_index: None,
@@ -31,9 +36,9 @@ impl Bootstrap {
             highest_number: None,
             adopt: true,
         };
-        self.apply_established_report(&report)?;
+        self.apply_established_report(&report, decision)?;
         self.begin_recovery(cluster_id);
-        self.finish_input(now);
+        self.advance(now);
         Ok(())
     }
 
@@ -43,11 +48,12 @@ impl Bootstrap {
     ///
     /// Does nothing if there is neither an active cluster to abandon nor a new one to declare, or if the agent's state
     /// has a fault.
-    pub fn replace_clusters(
+    pub(crate) fn replace_clusters(
         &mut self,
         replaced: &BTreeSet<ClusterId>,
         restored: Option<ClusterId>,
         by: &Author,
+        decision: &Decision,
         now: Instant,
     ) {
         // Without a new cluster to declare, only the replaced clusters that are still active need a directive.
@@ -74,12 +80,12 @@ impl Bootstrap {
         self.abandon_unless_ended(&to_abandon, by);
 
         if let Some(cluster_id) = new_cluster {
-            self.become_only_voter(cluster_id);
+            self.become_only_voter(cluster_id, decision);
         }
 
         // The push goes to at most `MAX_PEERS_PER_BATCH` peers, which may include followers that otherwise only pull.
         self.push_state(self.inputs.peer_ids());
-        self.finish_input(now);
+        self.advance(now);
     }
 
     /// Issues a directive to abandon each of these clusters that the directives so far have not ended.
@@ -95,7 +101,7 @@ impl Bootstrap {
 
     /// Publishes the local server as the only voter of the cluster whose data it has restored, and records it as
     /// started. If the list is refused, only a warning is logged.
-    fn become_only_voter(&mut self, cluster_id: ClusterId) {
+    fn become_only_voter(&mut self, cluster_id: ClusterId, decision: &Decision) {
         let local_server = VoterReport {
             voter: VoterRef::Id(self.paxos.me()),
             number: Some(1),
@@ -108,11 +114,11 @@ impl Bootstrap {
             adopt: true,
         };
 
-        match self.apply_established_report(&report) {
+        match self.apply_established_report(&report, decision) {
             Ok(()) => {
                 // With this flag false, the server is also assumed to have data from now on.
                 let joins_claim = false;
-                self.record_server_started(cluster_id, joins_claim);
+                self.record_server_started(cluster_id, decision, joins_claim);
             }
             Err(error) => tracing::warn!(%error, "cannot continue with the restored data"),
         }
@@ -177,13 +183,13 @@ impl Bootstrap {
         }
 
         self.withdraw_recovery(pending.request, cause);
-        self.finish_input(now);
+        self.advance(now);
         Ok(())
     }
 
     /// See [`recovery::dropped_by`].
-    pub(crate) fn dropped_by_recovery(&self) -> Option<(NodeId, bool)> {
-        recovery::dropped_by(self.paxos.record(), self.cluster()?, self.decision())
+    pub(crate) fn dropped_by_recovery(&self, decision: &Decision) -> Option<(NodeId, bool)> {
+        recovery::dropped_by(self.paxos.record(), self.cluster()?, decision)
     }
 
     /// Continues a recovery that was requested before the agent restarted, or cancels it if it `has_expired`. Does
@@ -208,7 +214,7 @@ impl Bootstrap {
                 has_begun: false,
             }));
         }
-        self.finish_input(now);
+        self.advance(now);
     }
 
     /// Starts the recovery whose voter list this node has just published.
@@ -259,17 +265,6 @@ impl Bootstrap {
         }
         self.timers.wake_at(pending.held_until);
         self.inputs.set_recovery(Some(pending));
-    }
-
-    /// Replaces a decision that would start the server with `wait`, while a restored recovery is held back.
-    pub(super) fn hold_recovery(&mut self) {
-        if self.is_recovery_held() && self.outcome.decision.group().is_some() {
-            let reason = WaitCause::RECOVERY_ON_HOLD.reason(
-                "",
-                "nothing to do, the other agents are being asked whether the cluster has a leader",
-            );
-            self.outcome.replace_with_wait(vec![reason]);
-        }
     }
 
     /// Withdraws the request's voter list, so that the other servers no longer count as removed.

@@ -8,8 +8,11 @@ use crate::bootstrap::{
     decision::{
         admission_status::AdmissionStatus,
         cluster_selection, data_identity,
+        instruction::Decision,
         reused_endpoint::{endpoints_to_report, known_agents},
+        rollback_guard::Witnesses,
         snapshot_restore,
+        successors::Successors,
     },
     legacy::id_replacement,
     list_correction,
@@ -25,8 +28,14 @@ use crate::node::NodeId;
 
 impl Bootstrap {
     /// Records the local server's id and whether it has data. If the agent knows no cluster yet and the server names
-    /// the cluster that the data belongs to, the agent adopts that cluster.
-    pub fn server_attests(&mut self, report: ServerReport, now: Instant) {
+    /// the cluster that the data belongs to, the agent adopts that cluster. `decision` is the one from before the report.
+    pub(crate) fn record_report(
+        &mut self,
+        report: ServerReport,
+        decision: &Decision,
+        successors: Option<&Successors>,
+        now: Instant,
+    ) {
         // A one-off report comes from a launcher that is waiting to start the server.
         if report.once && !report.has_state {
             self.inputs.record_waiting(now);
@@ -36,17 +45,72 @@ impl Bootstrap {
         }
 
         // If a server that was told to join now has data, that data is attributed to the joined cluster.
-        let report = data_progress::infer_cluster_id(report, &self.inputs, &self.outcome.decision);
+        let report = data_progress::infer_cluster_id(report, &self.inputs, decision);
         self.inputs.set_server(report);
-        self.end_restore_confirmation();
-        self.finish_input(now);
+        self.end_restore_confirmation(successors);
+        self.advance(now);
+    }
+
+    /// Records that the local server is given `decision`. Without `server_id`, the id that it last sent is used.
+    ///
+    /// If a server that has not reported any data is told to bootstrap, that is added to the persistent state. It also uses
+    /// up any confirmation that all initial members have no data, so a later request needs a new confirmation.
+    pub(crate) fn record_answer(
+        &mut self,
+        decision: &Decision,
+        server_id: Option<&ServerId>,
+        now: Instant,
+    ) {
+        let last_reported_id = self.inputs.server().map(|server| &server.server_id);
+        let server_id = server_id.or(last_reported_id).cloned();
+
+        if let Decision::Bootstrap(group) = decision
+            && !self.inputs.server_holds_data()
+        {
+            self.paxos
+                .update_start_history(group.cluster_id, |history| {
+                    history.record_recipient(server_id.as_ref())
+                });
+            // The check that all initial members are empty runs only for a waiting server, so `finish_input` now
+            // discards its result.
+            self.inputs.end_wait();
+        } else if matches!(decision, Decision::Wait { .. }) {
+            // An empty server now counts as waiting for a few seconds. The replies to an operator override, and to a
+            // founder that asks whether the server is empty, depend on that.
+            self.inputs.record_waiting(now);
+        }
+        self.advance(now);
+    }
+
+    /// Marks the reports from now on as those of a start, or ends that.
+    pub(crate) fn set_starting(&mut self, is_starting: bool) {
+        self.inputs.set_starting(is_starting);
+    }
+
+    /// Records that the local server starts under `decision`, unless that is a wait or a conflict.
+    pub(crate) fn record_start(&mut self, decision: &Decision, now: Instant) {
+        let Some(group) = decision.group() else {
+            return;
+        };
+        // Once the server starts as the only member of a recovered cluster, the recovery can no longer be cancelled.
+        if group.recovers {
+            self.note_recovery_begun();
+        }
+
+        // A cluster without a certificate may exist only in other nodes' reports. A server that joins it is recorded as
+        // started, but is not assumed to have data.
+        let certificates = &self.paxos.replicated_state().initial_configs;
+        let joins_uncertified_cluster =
+            matches!(decision, Decision::Join(_)) && !certificates.contains_key(&group.cluster_id);
+        self.record_server_started(group.cluster_id, decision, joins_uncertified_cluster);
+        self.advance(now);
     }
 
     /// Uses up an operator's confirmation of restored data (`bootstrap adopt`) once the local server runs with that
     /// data, so that the confirmation does not also cover a later restore. It does so by publishing the server's voter
     /// list, but not while the rollback guard is waiting for peers, because a new report could overwrite their evidence
     /// that the data was rolled back.
-    fn end_restore_confirmation(&mut self) {
+    fn end_restore_confirmation(&mut self, successors: Option<&Successors>) {
         let Some(cluster) = &self.selection.cluster else {
             return;
         };
@@ -57,31 +121,16 @@ impl Bootstrap {
         else {
             return;
         };
+        let witnesses = Witnesses::of(cluster, successors, &self.inputs);
         if self
             .rollback_guard
-            .is_waiting(cluster, record, &self.inputs)
+            .is_waiting(&witnesses, record, &self.inputs)
         {
             return;
         }
 
         self.paxos.update_report(|own| own.group = Some(group));
         self.broadcast_state();
-    }
-
-    /// Records the local server's id and whether it has data, like [`Self::server_attests`].
-    ///
-    /// A server without data that sends this periodically may act on a `bootstrap` decision without asking for it, so
-    /// this call is also recorded as a request for the decision. This is skipped once all initial members are confirmed
-    /// to have no data, because that confirmation is valid for only one request.
-    pub(crate) fn handle_server_report(&mut self, report: ServerReport, now: Instant) {
-        let may_initialise = !report.once && !report.has_state;
-        self.server_attests(report, now);
-        if may_initialise
-            && self.outcome.decision.group().is_some()
-            && !self.empty_data_check.has_passed()
-        {
-            self.server_asks(None, now);
-        }
     }
 
     /// Records the local server's cluster and voter list, like [`Self::established`]. If `report` adopts the cluster
@@ -91,10 +140,11 @@ impl Bootstrap {
     /// # Errors
     /// Fails for the same reasons as [`Self::established`]. It also fails if this agent would select a third cluster
     /// after the replacement. A refused report replaces nothing.
-    pub fn established_by(
+    pub(crate) fn established_by(
         &mut self,
         report: &EstablishedReport,
         by: Author,
+        decision: &Decision,
         now: Instant,
     ) -> Result<(), ReportRefused> {
         let kept = report.cluster_id;
@@ -135,7 +185,7 @@ impl Bootstrap {
             self.paxos.issue_directive(action, by);
         }
 
-        self.established(report, now)
+        self.established(report, decision, now)
     }
 
     /// Withdraws the cluster id and voter list that this agent published for its local server.
@@ -144,13 +194,14 @@ impl Bootstrap {
         id_replacement::retract_rival(&mut self.paxos);
         self.inputs.set_misreported(None);
         self.broadcast_state();
-        self.finish_input(now);
+        self.advance(now);
     }
 
     /// Validates the local server's voter list and publishes it. The list ends any pending recovery and the rollback check.
     pub(in crate::bootstrap) fn apply_established_report(
         &mut self,
         report: &EstablishedReport,
+        decision: &Decision,
     ) -> Result<(), ReportRefused> {
         let cluster_id = report.cluster_id;
         let group = self.build_group_report(report, self.paxos.record())?;
@@ -160,7 +211,7 @@ impl Bootstrap {
         if self.paxos.record().may_have_started_in(cluster_id) {
             // With this flag false, the server is also assumed to have data from now on.
             let joins_claim = false;
-            self.record_server_started(cluster_id, joins_claim);
+            self.record_server_started(cluster_id, decision, joins_claim);
         }
         self.rollback_guard.waive(cluster_id);
 
@@ -188,7 +239,7 @@ impl Bootstrap {
 
         self.paxos.update_report(|own| own.group = Some(list));
         self.broadcast_state();
-        self.finish_input(now);
+        self.advance(now);
     }
 
     /// Converts the local server's voter list into the form that agents replicate, with its generation and version.
@@ -305,7 +356,7 @@ impl Bootstrap {
             .is_some_and(|cluster| cluster.id == status.cluster_id && cluster.has_say(from));
         if is_trusted && status.is_valid() {
             self.inputs.set_admission_status(from, status, now);
-            self.finish_input(now);
+            self.advance(now);
         }
     }
 
@@ -317,17 +368,17 @@ impl Bootstrap {
     /// Gossips and saves the local server's latest data status: its id, its cluster and how far its data has
     /// progressed. Before that, it advances the check in which peers confirm that this data was not rolled back to a
     /// snapshot.
-    pub(super) fn record_server_state(&mut self, now: Instant) {
+    pub(super) fn record_server_state(&mut self, successors: Option<&Successors>, now: Instant) {
         let record = self.paxos.record();
         let active = record.active_clusters();
         let selected = cluster_selection::select_own_cluster(record, &self.inputs, &active);
         let cluster = selected.and_then(|id| active.cluster(id, &|id| self.inputs.is_alive(id)));
         let cluster = cluster.as_ref();
 
+        let witnesses = cluster.map(|cluster| Witnesses::of(cluster, successors, &self.inputs));
         let guard = &mut self.rollback_guard;
-        let agents_to_ask = guard.advance(cluster, record, &self.inputs, now);
-        let is_guarded =
-            cluster.is_some_and(|cluster| guard.is_waiting(cluster, record, &self.inputs));
+        let agents_to_ask = guard.advance(witnesses.as_ref(), record, &self.inputs, now);
+        let is_guarded = witnesses.is_some_and(|it| guard.is_waiting(&it, record, &self.inputs));
         self.timers.wake_at(guard.retry_at());
         for id in agents_to_ask {
             self.request_state(id);
@@ -375,12 +426,13 @@ impl Bootstrap {
     pub(in crate::bootstrap) fn record_server_started(
         &mut self,
         cluster_id: ClusterId,
+        decision: &Decision,
         joins_claim: bool,
     ) {
         // A server that has been started is no longer held back by the rollback check.
         self.rollback_guard.waive(cluster_id);
 
-        let ordinal = self.decision().group().and_then(|group| group.me.ordinal);
+        let ordinal = decision.group().and_then(|group| group.me.ordinal);
         // An empty server that adds itself is marked, so that an interrupted join is not mistaken for a removal.
         let is_newcomer = self.inputs.is_newcomer();
         self.paxos.update_start_history(cluster_id, |history| {

@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, time::Instant};
 
 use crate::bootstrap::{
-    Bootstrap,
+    Bootstrap, Successors,
     cluster::Cluster,
     config::{Config, ServerJoinMethod},
     expiry::peer_history,
@@ -141,7 +141,7 @@ impl Bootstrap {
     }
 
     /// Returns true if this node only pulls the replicated state; see [`anti_entropy`].
-    pub(crate) fn is_follower(&self) -> bool {
+    pub(crate) fn is_follower(&self, successors: Option<&Successors>) -> bool {
         if self.config().role == Role::Observer {
             return true;
         }
@@ -155,12 +155,20 @@ impl Bootstrap {
         let has_server =
             self.inputs.server().is_some() || self.config().entry != ServerJoinMethod::Free;
         let me = self.inputs.own_entry();
-        !is_small_fleet && !has_server && !self.has_part_in(cluster, me.id, &me.endpoints)
+        !is_small_fleet
+            && !has_server
+            && !self.has_part_in(cluster, successors, me.id, &me.endpoints)
     }
 
     /// Returns true if the node is an initial member or a voter of `cluster`, or has published a report.
-    fn has_part_in(&self, cluster: &Cluster, id: NodeId, endpoints: &Endpoints) -> bool {
-        let successors = self.inputs.successors(cluster.id).into_iter();
+    fn has_part_in(
+        &self,
+        cluster: &Cluster,
+        successors: Option<&Successors>,
+        id: NodeId,
+        endpoints: &Endpoints,
+    ) -> bool {
+        let successors = Successors::of(successors, cluster.id).into_iter();
         let mut voters = successors
             .flat_map(|list| &list.voters)
             .chain(&cluster.voters);
@@ -170,7 +178,13 @@ impl Bootstrap {
     }
 
     /// Returns true if the voters or the replicated state refer to this node, so that its liveness may affect a decision.
-    pub(crate) fn refers_to(&self, id: NodeId, addr: SocketAddr, endpoints: &Endpoints) -> bool {
+    pub(crate) fn refers_to(
+        &self,
+        successors: Option<&Successors>,
+        id: NodeId,
+        addr: SocketAddr,
+        endpoints: &Endpoints,
+    ) -> bool {
         let state = self.paxos.replicated_state();
         let is_subject = |action: &DirectiveAction| match action.gone() {
             Some(gone) => gone == GoneTarget::Id(id) || gone == GoneTarget::Addr(addr),
@@ -178,7 +192,7 @@ impl Bootstrap {
         };
 
         self.cluster()
-            .is_some_and(|cluster| self.has_part_in(cluster, id, endpoints))
+            .is_some_and(|cluster| self.has_part_in(cluster, successors, id, endpoints))
             || state.lists(id)
             || state
                 .initial_configs
@@ -205,7 +219,7 @@ impl Bootstrap {
     /// Runs anti-entropy: exchanges the replicated state with live peers whose digest of it differs from this node's.
     /// This node pushes unless its own state is empty, and pulls unless the peer's is. Followers are left out,
     /// because they pull by themselves.
-    pub(super) fn run_anti_entropy(&mut self, now: Instant) {
+    pub(super) fn run_anti_entropy(&mut self, successors: Option<&Successors>, now: Instant) {
         let Config {
             role,
             directive_scope: scope,
@@ -227,7 +241,7 @@ impl Bootstrap {
             }
         }
 
-        let role = if self.is_follower() {
+        let role = if self.is_follower(successors) {
             SyncRole::Follower
         } else {
             SyncRole::Replica

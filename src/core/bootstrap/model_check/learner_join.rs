@@ -8,11 +8,11 @@ use std::{collections::BTreeSet, time::Instant};
 
 use rand::{SeedableRng, rngs::StdRng};
 
+use crate::start::fixture::Agent;
 use crate::{
     bootstrap::{
-        AdmissionDelay, AdmissionStatus, Attestation, Ballot, Bootstrap, BootstrapRecord,
-        ClusterId, Config, InitialConfig, PeerView, Reason, ServerId, ServerJoinMethod,
-        ServerReport,
+        AdmissionDelay, AdmissionStatus, Attestation, Ballot, BootstrapRecord, ClusterId, Config,
+        InitialConfig, PeerView, Reason, ServerId, ServerJoinMethod, ServerReport,
         fixture::{certify, config, founder, id, key, name, peer_entry},
     },
     membership_rpc::{MembershipRpc, ReportedServerState, RpcContext, RpcDispatch},
@@ -87,7 +87,7 @@ struct Log {
 }
 
 struct World {
-    agent: Bootstrap,
+    agent: Agent,
     agent_rpc: MembershipRpc,
     leader_rpc: MembershipRpc,
     cluster_id: ClusterId,
@@ -118,7 +118,7 @@ impl World {
             entry: ServerJoinMethod::Admitted,
             ..config(VOTERS)
         };
-        let mut agent = Bootstrap::new(config, record, now, StdRng::seed_from_u64(7));
+        let mut agent = Agent::new(config, record, now, StdRng::seed_from_u64(7));
         let nodes = (0..VOTERS)
             .map(|voter| (id(voter), peer_entry(voter)))
             .collect();

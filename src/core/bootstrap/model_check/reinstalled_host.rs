@@ -16,12 +16,12 @@ use std::{
 use rand::{SeedableRng, rngs::StdRng};
 
 use crate::bootstrap::{
-    Ballot, Bootstrap, BootstrapRecord, Certificate, Config, Contact, DirectiveScope,
-    EstablishedReport, Founder, InitialConfig, PeerView, PeerViewEntry, ServerReport, VoterRef,
-    VoterReport,
+    Ballot, BootstrapRecord, Certificate, Config, Contact, DirectiveScope, EstablishedReport,
+    Founder, InitialConfig, PeerView, PeerViewEntry, ServerReport, VoterRef, VoterReport,
     fixture::{certify, config, founder, id, key, name, peer_entry},
     replicated::reported_endpoints::ReportedEndpoints,
 };
+use crate::start::fixture::Agent;
 
 const FOUNDERS: usize = 3;
 const NEW_AGENTS: usize = 2;
@@ -140,8 +140,8 @@ struct Truth {
 struct World {
     case: Case,
     truth: Truth,
-    leader: Bootstrap,
-    agent: Option<Bootstrap>,
+    leader: Agent,
+    agent: Option<Agent>,
     config_index: u64,
     now: Instant,
 }
@@ -177,17 +177,19 @@ impl World {
     }
 
     fn fork(&self) -> Self {
-        let copy = |it: &Bootstrap| Bootstrap {
-            inputs: it.inputs.clone(),
-            rollback_guard: it.rollback_guard.clone(),
-            selection: it.selection.clone(),
-            outcome: it.outcome.clone(),
-            ..Bootstrap::new(
+        let copy = |it: &Agent| {
+            let record = it.paxos.record().clone();
+            let mut copy = Agent::new(
                 it.config().clone(),
-                it.paxos.record().clone(),
+                record,
                 self.now,
                 StdRng::seed_from_u64(7),
-            )
+            );
+            copy.inputs = it.inputs.clone();
+            copy.rollback_guard = it.rollback_guard.clone();
+            copy.selection = it.selection.clone();
+            copy.start = it.start.clone();
+            copy
         };
         Self {
             truth: self.truth.clone(),
@@ -221,7 +223,7 @@ impl World {
                     .agent
                     .iter()
                     .chain([&self.leader])
-                    .filter_map(Bootstrap::cluster);
+                    .filter_map(|agent| agent.cluster());
                 !failed.is_empty()
                     && clusters
                         .flat_map(|it| &it.voters)
@@ -420,7 +422,7 @@ impl World {
 
     /// Describes the state without its sequence numbers, which grow forever.
     fn fingerprint(&self) -> String {
-        let describe = |agent: &Bootstrap| {
+        let describe = |agent: &Agent| {
             let BootstrapRecord {
                 replicated_state,
                 notes,
@@ -442,20 +444,20 @@ impl World {
     }
 }
 
-fn agent(number: usize, config: Config, now: Instant) -> Bootstrap {
+fn agent(number: usize, config: Config, now: Instant) -> Agent {
     let mut record = BootstrapRecord::empty(key(number));
     record
         .replicated_state
         .initial_configs
         .insert(CERTIFICATE.id(), CERTIFICATE.clone());
-    Bootstrap::new(config, record, now, StdRng::seed_from_u64(7))
+    Agent::new(config, record, now, StdRng::seed_from_u64(7))
 }
 
 fn empty_server(number: usize) -> ServerReport {
     ServerReport::blank(format!("s{number}").try_into().unwrap())
 }
 
-fn learn(agent: &mut Bootstrap, from: &Bootstrap) {
+fn learn(agent: &mut Agent, from: &Agent) {
     agent.paxos.learn(
         from.paxos.replicated_state(),
         &name(),

@@ -9,10 +9,11 @@ use std::{collections::BTreeSet, sync::LazyLock, time::Instant};
 use rand::{SeedableRng as _, rngs::StdRng};
 
 use crate::bootstrap::{
-    Ballot, Bootstrap, BootstrapRecord, Certificate, Decision, DirectiveScope, InitialConfig,
-    PeerView, ServerReport, Successors, Voter,
+    Ballot, BootstrapRecord, Certificate, Decision, DirectiveScope, InitialConfig, PeerView,
+    ServerReport, Successors, Voter,
     fixture::{certify, config, founder, id, key, name, peer_entry},
 };
+use crate::start::fixture::Agent;
 
 const FOUNDERS: usize = 3;
 const HOSTS: usize = 5;
@@ -203,7 +204,7 @@ fn decide(
     };
 
     let mut agent = start_agent(state.host, record, now);
-    agent.set_successors(Some(successors), now);
+    agent.roster.successors = Some(successors);
     hear_from(&mut agent, &answering, state.host, now);
     if has_data {
         agent.server_attests(running_server(state.host), now);
@@ -247,7 +248,7 @@ fn record_after(host: usize, history: History, now: Instant) -> BootstrapRecord 
     agent.paxos.record().clone()
 }
 
-fn run_server(host: usize, now: Instant) -> Bootstrap {
+fn run_server(host: usize, now: Instant) -> Agent {
     let mut agent = start_agent(host, new_record(host), now);
     hear_from(&mut agent, &(0..HOSTS).collect(), host, now);
 
@@ -279,11 +280,11 @@ fn new_record(node: usize) -> BootstrapRecord {
     record
 }
 
-fn start_agent(host: usize, record: BootstrapRecord, now: Instant) -> Bootstrap {
-    Bootstrap::new(config(host), record, now, StdRng::seed_from_u64(7))
+fn start_agent(host: usize, record: BootstrapRecord, now: Instant) -> Agent {
+    Agent::new(config(host), record, now, StdRng::seed_from_u64(7))
 }
 
-fn hear_from(agent: &mut Bootstrap, alive: &Hosts, own_host: usize, now: Instant) {
+fn hear_from(agent: &mut Agent, alive: &Hosts, own_host: usize, now: Instant) {
     let mut view = PeerView::default();
     for &host in alive.iter().filter(|host| **host != own_host) {
         view.nodes.insert(id(host), peer_entry(host));
@@ -294,7 +295,7 @@ fn hear_from(agent: &mut Bootstrap, alive: &Hosts, own_host: usize, now: Instant
     complete_writes(agent, now);
 }
 
-fn complete_writes(agent: &mut Bootstrap, now: Instant) {
+fn complete_writes(agent: &mut Agent, now: Instant) {
     while let Some(unsaved) = agent.poll_save() {
         agent.saved(unsaved, now);
     }

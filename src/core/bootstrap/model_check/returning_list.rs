@@ -7,10 +7,11 @@
 use std::time::Instant;
 
 use crate::bootstrap::{
-    Bootstrap, EstablishedReport, VoterRef,
+    EstablishedReport, VoterRef,
     fixture::{active_clusters_of, certify, id, sample_config, start_agent},
     replicated::state::ReplicatedState,
 };
+use crate::start::fixture::Agent;
 
 const SERVERS: usize = 3;
 const CHANGES: usize = 3;
@@ -169,7 +170,7 @@ impl World {
         });
     }
 
-    fn drive(&mut self, server: usize, input: impl FnOnce(&mut Bootstrap, Instant)) {
+    fn drive(&mut self, server: usize, input: impl FnOnce(&mut Agent, Instant)) {
         let (mut agent, now) = start_agent(server, self.state.clone());
 
         input(&mut agent, now);

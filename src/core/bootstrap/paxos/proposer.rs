@@ -178,7 +178,9 @@ impl Proposer<'_> {
                 let recipients = peers
                     .filter(|node| node.role == Role::Server || node.replicated_state.is_some())
                     .map(|node| node.founder.id);
-                self.outbox.push_to_all(recipients.collect(), &push);
+                let recipients = Vec::from_iter(recipients);
+                self.timers.record_synced(&recipients, self.now);
+                self.outbox.push_to_all(recipients, &push);
             }
             None => self.send_pending_requests(),
         }

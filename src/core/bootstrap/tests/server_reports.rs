@@ -221,8 +221,8 @@ fn ignores_empty_data_response_from_before_restart() {
 }
 
 /// Returns the local state machine, restarted with a different random seed.
-fn restarted_with_other_seed(disk: &BootstrapRecord, now: Instant) -> Bootstrap {
-    Bootstrap::new(
+fn restarted_with_other_seed(disk: &BootstrapRecord, now: Instant) -> Agent {
+    Agent::new(
         config_expecting(3),
         disk.clone(),
         now,

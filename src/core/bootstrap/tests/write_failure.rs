@@ -2,6 +2,7 @@
 //! third voter is down. The first host's disk fails, and perhaps the second's.
 
 use super::*;
+use crate::start::fixture::decide_from;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Event {
@@ -222,10 +223,7 @@ impl World {
         let Host { machine, disk, .. } = &self.hosts[0];
         let decision = match self.rule {
             Rule::NeverStartsWithUnsavedState if !machine.is_durable() => return None,
-            Rule::DecidesFromStaleDisk => {
-                let cluster = Selection::of(disk, &machine.inputs).cluster;
-                DecisionOutcome::decide(disk, &machine.inputs, cluster.as_ref(), &[]).decision
-            }
+            Rule::DecidesFromStaleDisk => decide_from(disk, &machine.inputs),
             Rule::Production
             | Rule::NeverStartsWithUnsavedState
             | Rule::TreatsFailedWriteAsSaved => machine.decision().clone(),

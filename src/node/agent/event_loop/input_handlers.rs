@@ -74,7 +74,7 @@ impl EventLoop {
             // This records that the local server's cluster is running, and stores its voter list.
             Command::Establish { report, reply } => {
                 let by = self.author(None, now);
-                let result = self.machine.bootstrap().established_by(&report, by, now);
+                let result = self.machine.established_by(&report, by, now);
                 self.replies.reply_after_write(reply, result);
             }
             // `Ask` requests the bootstrap decision. `Begin` also records a start, if that decision allows one.

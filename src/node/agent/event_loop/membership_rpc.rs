@@ -98,7 +98,7 @@ impl MembershipRpcRouter {
             }
             // An operator recovers from a lost quorum by making the local server the cluster's only voter.
             MembershipRpcCommand::Recover { cluster_id, reply } => {
-                let result = machine.bootstrap().recover(cluster_id, now);
+                let result = machine.recover(cluster_id, now);
                 replies.reply_after_write(reply, result);
             }
             // The reconciler has a result for a change request that another agent has forwarded.

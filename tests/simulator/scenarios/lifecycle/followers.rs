@@ -59,9 +59,7 @@ fn report_voters(world: &mut Simulation) {
         adopt: false,
     };
     world
-        .drive_machine(VOTERS[0], |machine, now| {
-            machine.bootstrap().established(&report, now)
-        })
+        .drive_machine(VOTERS[0], |machine, now| machine.established(&report, now))
         .unwrap();
 }
 

@@ -208,9 +208,7 @@ impl Deployment {
         }
         if self
             .world
-            .drive_machine(host, |machine, now| {
-                machine.bootstrap().established(&report, now)
-            })
+            .drive_machine(host, |machine, now| machine.established(&report, now))
             .is_ok()
         {
             self.hosts[host].reconciler.reported = Some(current);

@@ -343,9 +343,7 @@ impl Deployment {
             );
         }
         self.world
-            .drive_machine(host, |machine, now| {
-                machine.bootstrap().recover(cluster_id, now)
-            })
+            .drive_machine(host, |machine, now| machine.recover(cluster_id, now))
             .map_err(|why| why.to_string())?;
         if self.site.store.abandon() > self.contents_on(host).writes && !self.operator.is_store_lost
         {

@@ -287,9 +287,9 @@ impl Deployment {
         if self.setup.mutant != Some(Safeguard::SecondVoter)
             && let Some(report) = new_voter.applied(plan, &view.abilities, view.index, cluster_id)
         {
-            let result = self.world.drive_machine(host, |machine, now| {
-                machine.bootstrap().established(&report, now)
-            });
+            let result = self
+                .world
+                .drive_machine(host, |machine, now| machine.established(&report, now));
             self.note(format_args!("n{host} records the new voter: {result:?}"));
         }
     }

@@ -296,7 +296,7 @@ impl Deployment {
             Action::Apply(update) => {
                 let (started, branch) = (
                     self.apply_update(host, update),
-                    self.world.machine_mut(host)?.bootstrap().branch(),
+                    self.world.machine_mut(host)?.branch(),
                 );
                 Event::Applied(
                     started,
@@ -372,9 +372,7 @@ impl Deployment {
         };
         self.world.drive_machine(host, |machine, now| {
             machine.bootstrap().set_hold(hold, now);
-            machine
-                .bootstrap()
-                .replace_clusters(&replaced, adopt, &by, now);
+            machine.replace_clusters(&replaced, adopt, &by, now);
             machine.bootstrap().started_cluster()
         })
     }

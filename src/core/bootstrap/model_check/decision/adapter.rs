@@ -9,9 +9,10 @@ use std::{
 use rand::{SeedableRng, rngs::StdRng};
 
 use super::state::{FounderModelState, Kind, ModelEmptyCheckProgress, ModelRecipient, Process};
+use crate::start::fixture::Agent as AgentState;
 use crate::{
     bootstrap::{
-        Ballot, Body, Bootstrap, BootstrapRecipient, BootstrapRecord, Decision, DirectiveScope,
+        Ballot, Body, BootstrapRecipient, BootstrapRecord, Decision, DirectiveScope,
         EmptyDataProbe, EstablishedReport, GroupReport, InitialConfig, Message, ReplicatedState,
         Report, ServerId, ServerReport, StartHistory,
         decision::all_founders_empty_check::EmptyDataCheck,
@@ -44,7 +45,7 @@ impl ModelDecisionKind {
 
 /// One founder's production state machine, with a clock that never advances.
 pub(super) struct Agent {
-    pub(super) machine: Bootstrap,
+    pub(super) machine: AgentState,
     pub(super) me: usize,
     pub(super) now: Instant,
 }
@@ -139,7 +140,7 @@ impl Agent {
             reason = "only differences between instants matter"
         )]
         let now = Instant::now();
-        let machine = Bootstrap::new(config(me), record(me, of), now, StdRng::seed_from_u64(7));
+        let machine = AgentState::new(config(me), record(me, of), now, StdRng::seed_from_u64(7));
         let mut agent = Self { machine, me, now };
         agent.skip_rollback_guard();
         agent.save();
@@ -149,7 +150,7 @@ impl Agent {
     /// Restarts the agent, keeping only its persistent state.
     pub(super) fn restart(&mut self) {
         let record = self.machine.outbox.record().clone();
-        self.machine = Bootstrap::new(config(self.me), record, self.now, StdRng::seed_from_u64(8));
+        self.machine = AgentState::new(config(self.me), record, self.now, StdRng::seed_from_u64(8));
         self.skip_rollback_guard();
         self.save();
     }

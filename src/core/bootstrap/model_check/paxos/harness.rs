@@ -8,10 +8,11 @@ use std::{
 
 use rand::{SeedableRng as _, rngs::StdRng};
 
+use crate::start::fixture::Agent;
 use crate::{
     bootstrap::{
-        Attestation, Ballot, Body, Bootstrap, BootstrapRecord, Config, Contact, InitialConfig,
-        Message, PeerViewEntry, ReplicatedState, ReplicatedStateResponse,
+        Attestation, Ballot, Body, BootstrapRecord, Config, Contact, InitialConfig, Message,
+        PeerViewEntry, ReplicatedState, ReplicatedStateResponse,
         fixture::{certify, founder, id, name},
     },
     node::Role,
@@ -19,7 +20,7 @@ use crate::{
 
 /// The agent under test.
 pub(super) struct Node {
-    pub(super) machine: Bootstrap,
+    pub(super) machine: Agent,
     pub(super) disk: BootstrapRecord,
     pub(super) now: Instant,
 }
@@ -32,7 +33,7 @@ impl Node {
         )]
         let now = Instant::now();
         Self {
-            machine: Bootstrap::new(config, disk.clone(), now, StdRng::seed_from_u64(7)),
+            machine: Agent::new(config, disk.clone(), now, StdRng::seed_from_u64(7)),
             disk,
             now,
         }

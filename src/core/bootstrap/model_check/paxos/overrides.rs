@@ -12,11 +12,12 @@
 use std::collections::{BTreeSet, HashMap};
 
 use super::Interner;
+use crate::start::fixture::decide_from;
 use crate::{
     bootstrap::{
         cluster::initial_config::{ClusterId, InitialConfig},
         config::Config,
-        decision::{DecisionOutcome, inputs::DecisionInputs, instruction::Decision},
+        decision::{inputs::DecisionInputs, instruction::Decision},
         fixture::{certify, config, founder, id, key, name, signed},
         operator::{
             self, DataLoss, LocalServerDataState, author::Author, override_reply::OverrideReply,
@@ -85,8 +86,7 @@ impl Host {
             once: true,
             ..ServerReport::blank("s".to_owned().try_into().unwrap())
         });
-        let cluster = crate::bootstrap::Selection::of(&self.record, &inputs).cluster;
-        DecisionOutcome::decide(&self.record, &inputs, cluster.as_ref(), &[]).decision
+        decide_from(&self.record, &inputs)
     }
 
     /// Accepts or refuses the overrides known to `paxos`, and stores the resulting persistent state.

@@ -77,9 +77,8 @@ impl Model {
                 ..BootstrapRecord::empty(key(0))
             },
         );
-        node.machine
-            .rollback_guard
-            .waive(node.machine.cluster().unwrap().id);
+        let cluster_id = node.machine.cluster().unwrap().id;
+        node.machine.rollback_guard.waive(cluster_id);
         let history = [
             (taken == Snapshot::WhileRunning).then_some(10),
             Some(20),
@@ -237,8 +236,8 @@ impl Model {
             (Mutant::StartsBeforeSavingAnswers, _) => machine.rollback_guard.mark_durable(),
             (Mutant::PublishesReportWhileWaiting, _) => {
                 data_progress::record_server_data(
-                    &mut machine.paxos,
-                    &mut machine.inputs,
+                    &mut machine.bootstrap.paxos,
+                    &mut machine.bootstrap.inputs,
                     Some(&cluster),
                     false,
                 );

@@ -5,9 +5,10 @@ use std::{collections::BTreeSet, time::Instant};
 
 use super::{CERTIFICATE, FOUNDERS, Violation, agent, empty_server, learn};
 use crate::bootstrap::{
-    AdmissionStatus, Bootstrap, Config, EstablishedReport, PeerView, ServerJoinMethod, VoterRef,
+    AdmissionStatus, Config, EstablishedReport, PeerView, ServerJoinMethod, VoterRef,
     fixture::{config, id, peer_entry},
 };
+use crate::start::fixture::Agent;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Step {
@@ -27,8 +28,8 @@ enum Mutant {
 }
 
 struct World {
-    leader: Bootstrap,
-    host: Bootstrap,
+    leader: Agent,
+    host: Agent,
     lists: u64,
     now: Instant,
 }
@@ -100,7 +101,10 @@ fn replay(steps: &[Step], mutant: Option<Mutant>) -> Result<[bool; 6], Violation
         now,
     };
     let cluster_id = CERTIFICATE.id();
-    world.host.record_server_started(cluster_id, false);
+    let decision = world.host.decision().clone();
+    world
+        .host
+        .record_server_started(cluster_id, &decision, false);
     world.host.server_attests(empty_server(0), now);
     world.settle();
     world.report(FOUNDERS);

@@ -5,9 +5,10 @@ use std::time::Instant;
 
 use rand::{SeedableRng, rngs::StdRng};
 
+use crate::start::fixture::Agent;
 use crate::{
     bootstrap::{
-        Attestation, Author, Ballot, Body, Bootstrap, BootstrapRecord, ClusterId, Config, Decision,
+        Attestation, Author, Ballot, Body, BootstrapRecord, ClusterId, Config, Decision,
         DirectiveScope, EstablishedReport, InitialConfig, Message, PeerView, PeerViewEntry, Reason,
         ReplicatedState, ReplicatedStateResponse, ServerId, ServerJoinMethod, ServerReport,
         VoterRef,
@@ -94,7 +95,7 @@ struct Server {
 }
 
 struct Host {
-    agent: Bootstrap,
+    agent: Agent,
     disk: BootstrapRecord,
     server: Server,
     /// The cluster whose voters the driver has reported since the agent started. It does not repeat an unchanged list.
@@ -520,18 +521,13 @@ fn voter_list(cluster_id: ClusterId, config_index: Option<u64>) -> EstablishedRe
     }
 }
 
-fn start_agent(
-    me: usize,
-    disk: &BootstrapRecord,
-    scope: DirectiveScope,
-    now: Instant,
-) -> Bootstrap {
+fn start_agent(me: usize, disk: &BootstrapRecord, scope: DirectiveScope, now: Instant) -> Agent {
     let config = Config {
         entry: ServerJoinMethod::Admitted,
         directive_scope: scope,
         ..config(me)
     };
-    let mut agent = Bootstrap::new(config, disk.clone(), now, StdRng::seed_from_u64(7));
+    let mut agent = Agent::new(config, disk.clone(), now, StdRng::seed_from_u64(7));
     let entry = |peer| PeerViewEntry {
         attestation: Attestation::HoldsData,
         ..peer_entry(peer)

@@ -43,9 +43,7 @@ impl PendingUpdate {
         // are abandoned, and the local server is declared the only voter of the restored cluster `adopt`, if that is
         // new.
         machine.bootstrap().set_hold(hold, now);
-        machine
-            .bootstrap()
-            .replace_clusters(&replaced, adopt, by, now);
+        machine.replace_clusters(&replaced, adopt, by, now);
 
         // A host that watches the store may also gossip the latest backup, for the hosts that do not list the store.
         let latest = if announces_backup { self.latest } else { None };
@@ -53,7 +51,7 @@ impl PendingUpdate {
         machine.set_tag(ReservedTag::Recovery, tag.as_deref(), now);
 
         let started_cluster = machine.bootstrap().started_cluster();
-        let branch = machine.bootstrap().branch();
+        let branch = machine.branch();
         // The task may have ended.
         self.reply.send((started_cluster, branch)).ok();
         self.event

@@ -1,24 +1,16 @@
 //! Adapts the decision to a cluster whose agents have replaced some of its initial members.
 //!
 //! This only ever withholds the start of an empty server, or turns a `bootstrap` into a `join`.
-//! `model_check/replaced_voters` checks that.
+//! `bootstrap/model_check/replaced_voters` checks that.
 //!
 //! The successors cannot bootstrap without an operator, because a replaced
 //! founder that is out of reach may still do so with the initial configuration.
 
-use super::{
-    inputs::DecisionInputs,
-    instruction::{Decision, Group},
-    reason::{Reason, wait_cause::WaitCause},
-    successors::Successors,
-};
+use super::Facts;
 use crate::{
     bootstrap::{
-        cluster::{Cluster, Voter},
-        config::ServerJoinMethod,
-        peer_view::Attestation,
-        replicated::active_clusters::ActiveClusters,
-        storage::start_history::EmptyServerClass,
+        Attestation, Cluster, Decision, DecisionInputs, EmptyServerClass, Group, Reason,
+        ServerJoinMethod, Successors, Voter, WaitCause,
     },
     node::NodeId,
     suggestion::Suggestion,
@@ -26,13 +18,13 @@ use crate::{
 
 /// Returns `decision`, which was made as if the initial members were still the voters, for the current voters.
 pub(super) fn adapt(
-    inputs: &DecisionInputs,
-    active: &ActiveClusters<'_>,
+    facts: &Facts<'_>,
     cluster: &Cluster,
     empty_server: Option<EmptyServerClass>,
     decision: Decision,
 ) -> Decision {
-    let Some(successors) = inputs.successors(cluster.id) else {
+    let Facts { inputs, active, .. } = *facts;
+    let Some(successors) = facts.successors else {
         return decision;
     };
     let voters = &successors.voters;
@@ -69,7 +61,7 @@ pub(super) fn adapt(
     };
     match decision {
         Decision::Join(_)
-            if has_lost_data && may_be_member && !has_driver && !inputs.follows_seats() =>
+            if has_lost_data && may_be_member && !has_driver && !facts.follows_seats =>
         {
             let reasons = vec![Reason::ServerStateLost {
                 cluster_id: cluster.id,
@@ -100,12 +92,12 @@ pub(super) fn adapt(
 }
 
 /// Returns true if this node is a voter of the agents' own list, which decides that unless the server has a driver.
-pub(super) fn holds_seat(inputs: &DecisionInputs, cluster: &Cluster) -> bool {
+pub(super) fn holds_seat(facts: &Facts<'_>) -> bool {
+    let inputs = facts.inputs;
     let is_seated = |successors: &Successors| {
         successors.config_index.is_none() && includes(&successors.voters, inputs.own_entry().id)
     };
-    inputs.config().entry == ServerJoinMethod::Free
-        && inputs.successors(cluster.id).is_some_and(is_seated)
+    inputs.config().entry == ServerJoinMethod::Free && facts.successors.is_some_and(is_seated)
 }
 
 fn includes(voters: &[Voter], id: NodeId) -> bool {
