@@ -147,7 +147,7 @@ impl Machine {
         let rpc = MembershipRpc::new(StdRng::from_rng(&mut rng));
         let mut bootstrap = Bootstrap::new(config, record, now, rng);
         bootstrap.finish_input(None, now);
-        let start = Start::decide(&bootstrap, &Roster::default());
+        let start = Start::without_seats(&bootstrap, &Roster::default(), now);
         let succession = Succession::new(gossip.me().id, now);
 
         // The first versions of the views for API readers.

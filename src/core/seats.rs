@@ -10,7 +10,7 @@
 //! - `evidence` says what shows that a member is gone, and what that permits. `departures` applies it to the voters.
 //!   `intent`, `policy` and `schedule` choose the ballots.
 //! - `seat_list` orders and numbers the voters, `copy_state` says which of them have data, and `heirs` returns data to its seat.
-//!   `creator` chooses the host that creates the server's cluster. `peers`, `seat_changes` and `data_problem` apply these
+//!   `creator` chooses the host that creates the server's cluster. `seating`, `seat_changes` and `data_problem` apply these
 //!   to one node's view.
 //! - `copies` says whether a host may go, `recheck` has the copies that stay checked again, and `planned_stop` marks its seat.
 //! - `renewal` starts a new list without a live majority, from the inventories that `operator/cloud/inventory` takes.
@@ -47,6 +47,7 @@ mod restart;
 mod schedule;
 mod seat_changes;
 mod seat_list;
+mod seating;
 mod server_requests;
 mod summary;
 mod view;
@@ -67,7 +68,6 @@ use self::{
     identity::Presented,
     inquiry::Inquiry,
     notes::Notes,
-    peers::Seating,
     policy::{Policy, target_size},
     recheck::{RecheckMessage, Rechecks},
     renewal::{Renewal, RenewalView},
@@ -93,7 +93,13 @@ pub use self::{
     renewal::RenewalRefused,
     voter_hosts::VoterHosts,
 };
-pub(crate) use self::{intent::Intent, view::SuccessionView};
+pub(crate) use self::{
+    copy_state::CopyState,
+    creator::{CreatorFacts, Lack, Task},
+    intent::Intent,
+    seating::Seating,
+    view::SuccessionView,
+};
 use crate::{
     bootstrap::{Cluster, ClusterId, DisplayList, InitialConfig, StartHistory, Voter},
     membership::{Member, Membership, ReservedTag},
@@ -752,7 +758,7 @@ impl Succession {
     }
 
     /// Returns true while a ballot that this node has taken part in could still change the seats.
-    fn is_undecided(&self) -> bool {
+    pub(crate) fn is_undecided(&self) -> bool {
         self.consensus()
             .is_some_and(|consensus| consensus.state().promised.is_some())
     }
@@ -789,7 +795,7 @@ impl Succession {
     }
 
     /// Returns the last seats that this node knows, with its view of their holders.
-    fn seating<'a>(&'a self, view: &'a SuccessionView<'a>) -> Option<Seating<'a>> {
+    pub(crate) fn seating<'a>(&'a self, view: &'a SuccessionView<'a>) -> Option<Seating<'a>> {
         let policy = self.policy(view)?;
         Some(Seating {
             me: self.me,

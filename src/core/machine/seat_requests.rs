@@ -6,22 +6,38 @@ use super::{Machine, voter_succession::surroundings};
 use crate::{
     bootstrap::DataLoss,
     seats::{Asker, CreatorRefused, NoPeers, Peers, RecordAs, SeatReport, SeatsVersion},
+    start::SeatFacts,
 };
 
 impl Machine {
+    /// Lends `read` what this agent knows about the seats.
+    pub(super) fn with_seats<T>(&self, read: impl FnOnce(SeatFacts<'_>) -> T) -> T {
+        let succession = &self.voters.succession;
+        let view = surroundings!(self).view(succession);
+        read(SeatFacts {
+            view: view.as_ref(),
+            seating: view.as_ref().and_then(|view| succession.seating(view)),
+            pending_ip: self
+                .seeds
+                .is_address_pending
+                .then(|| self.gossip.me().addr().ip()),
+        })
+    }
+
     /// Answers a request for this host's seat and peers. If the cluster needs a creator, this node applies for the role.
     /// An answer with `create` may leave only once the machine [`Self::is_durable`].
     pub fn ask_for_peers(&mut self, asker: Asker, now: Instant) -> Result<Peers, NoPeers> {
-        let view = surroundings!(self).view_for_server(&self.voters.succession)?;
-        if self.seeds.is_address_pending && !view.is_listed_by_server {
-            return Err(NoPeers::AddressPending(self.gossip.me().addr().ip()));
+        let are_seats_open = self.with_seats(|seats| {
+            let seating = seats.for_peers(&self.bootstrap, &self.start.decision);
+            seating.is_ok_and(|seating| !seating.view.is_listed_by_server)
+        });
+        if asker == Asker::Observer || !are_seats_open {
+            return self.start_for(Asker::Observer, now).peers;
         }
 
-        let answer = self.voters.succession.peers(asker, &view, now);
-        if asker == Asker::Observer || view.is_listed_by_server {
-            return answer;
-        }
-
+        self.voters.succession.note_request(asker);
+        let answer = self.start_for(asker, now).peers;
+        self.voters.succession.note_answer(&answer, now);
         if let Ok(peers) = &answer {
             self.bootstrap
                 .record_peers_given(peers.cluster_id, peers.create, now);
@@ -61,9 +77,12 @@ impl Machine {
             && view.cluster.id == identity.cluster_id
             && !view.is_listed_by_server
         {
-            self.voters
-                .succession
-                .begin_joining(identity.ordinal, &view, now)?;
+            self.voters.succession.begin_joining(identity.ordinal, now);
+            let is_undecided = self.voters.succession.is_undecided();
+            self.with_seats(|seats| {
+                let seating = seats.seating.ok_or(NoPeers::ListedByServer)?;
+                seating.check_joining(identity.ordinal, is_undecided)
+            })?;
             return Ok(RecordAs::Report);
         }
 
@@ -79,11 +98,14 @@ impl Machine {
             .present(identity.filter(|_identity| has_data), now);
 
         // An identity belongs to a cluster with seats. A report of its data would have the agents wait for an adoption.
-        match surroundings!(self).view(&self.voters.succession) {
-            Some(view) => self.voters.succession.check_presented(&view, now)?,
-            None if has_data && identity.is_some() => return Err(NoPeers::NoCluster),
-            None => {}
+        if self.bootstrap.cluster().is_none() && has_data && identity.is_some() {
+            return Err(NoPeers::NoCluster);
         }
+        self.with_seats(|seats| {
+            seats
+                .seating
+                .map_or(Ok(()), |seating| seating.check_presented(now))
+        })?;
         if !has_data || !self.bootstrap.is_about_to_create() {
             // Until the caller records this report, the one from before the start would stand for a loss of the data.
             if was_joining {
@@ -92,8 +114,15 @@ impl Machine {
             return Ok(record_as);
         }
 
-        let view = surroundings!(self).view_for_server(&self.voters.succession)?;
-        self.voters.succession.begin_creation(&view, now)?;
+        let checked = self.with_seats(|seats| {
+            seats
+                .for_server(&self.bootstrap, &self.start.decision)?
+                .check_creation(now)
+        });
+        self.voters
+            .succession
+            .set_creating(checked == Err(NoPeers::Agreeing));
+        checked?;
         // No other input may come between the check and the record.
         if is_start {
             self.server_begins(report, now);
@@ -121,10 +150,14 @@ impl Machine {
     /// Fails without a seat or a quorum. Unless `loss` allows it, it also fails if a voter has reported data, or if
     /// another live voter is the creator.
     pub fn order_creation(&mut self, loss: DataLoss, now: Instant) -> Result<(), CreatorRefused> {
-        let view = surroundings!(self).view_for_server(&self.voters.succession)?;
-        let cluster_id = view.cluster.id;
-        self.voters.succession.order_creation(loss, &view, now)?;
+        let cluster_id = self.with_seats(|seats| {
+            let seating = seats.for_server(&self.bootstrap, &self.start.decision)?;
+            seating
+                .check_order(loss, now)
+                .map(|()| seating.view.cluster.id)
+        })?;
 
+        self.voters.succession.order_creation(loss, now);
         self.bootstrap().forget_server_starts(cluster_id, now);
         Ok(())
     }

@@ -8,6 +8,7 @@ use crate::{
         Author, Bootstrap, Decision, EstablishedReport, ReportRefused, ServerId, ServerReport,
         Successors,
     },
+    seats::Asker,
     start::{Start, StartGate},
 };
 
@@ -26,9 +27,15 @@ impl StartGate for Machine {
 impl Machine {
     /// Completes the bootstrap's inputs, and decides under the last roster.
     pub(super) fn update_start(&mut self, now: Instant) {
-        let roster = &self.voters.roster;
-        self.bootstrap.finish_input(roster.successors.as_ref(), now);
-        self.start = Start::decide(&self.bootstrap, roster);
+        self.bootstrap
+            .finish_input(self.voters.roster.successors.as_ref(), now);
+        self.start = self.start_for(Asker::Observer, now);
+    }
+
+    pub(super) fn start_for(&self, asker: Asker, now: Instant) -> Start {
+        self.with_seats(|seats| {
+            Start::decide(&self.bootstrap, &self.voters.roster, seats, asker, now)
+        })
     }
 
     /// Records the local server's id and whether it has data. Repeated calls serve as its heartbeat. Calls with a

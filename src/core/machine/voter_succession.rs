@@ -2,11 +2,11 @@
 //! by themselves until a server reports a voter list.
 
 use crate::{
-    bootstrap::{Bootstrap, Decision, Reason},
+    bootstrap::Bootstrap,
     discovery::Discovery,
     membership::Membership,
     roster,
-    seats::{NoPeers, Participation, Succession, SuccessionView},
+    seats::{Participation, Succession, SuccessionView},
 };
 
 /// Borrows the [`Surroundings`] field by field. Unlike a method, this leaves the succession free to be changed.
@@ -14,7 +14,6 @@ macro_rules! surroundings {
     ($machine:ident) => {
         $crate::machine::voter_succession::Surroundings {
             bootstrap: &$machine.bootstrap,
-            decision: &$machine.start.decision,
             membership: &$machine.membership,
             discovery: &$machine.seeds.discovery,
             has_key: $machine.gossip.keyring().is_some(),
@@ -28,7 +27,6 @@ pub(super) use surroundings;
 #[derive(Clone, Copy)]
 pub(super) struct Surroundings<'a> {
     pub(super) bootstrap: &'a Bootstrap,
-    pub(super) decision: &'a Decision,
     pub(super) membership: &'a Membership,
     pub(super) discovery: &'a Discovery,
     pub(super) has_key: bool,
@@ -65,30 +63,5 @@ impl<'a> Surroundings<'a> {
             may_change: !is_in_doubt && !is_listed_by_server,
             has_had_server: self.bootstrap.has_had_server(),
         })
-    }
-
-    /// Returns the view for a request of the local server, unless this agent or that server belongs elsewhere.
-    pub(super) fn view_for_server(
-        self,
-        succession: &Succession,
-    ) -> Result<SuccessionView<'a>, NoPeers> {
-        let decision = self.decision;
-        let has_other_data = matches!(
-            decision.reasons(),
-            [Reason::ClusterGivenUp { .. } | Reason::ServerDisagrees { .. }]
-        );
-        let may_be_copy = self
-            .bootstrap
-            .fault()
-            .is_some_and(Reason::is_quarantine_fault);
-
-        if has_other_data || may_be_copy || matches!(decision, Decision::Conflict(_)) {
-            return Err(NoPeers::NoCluster);
-        }
-        match self.view(succession) {
-            Some(view) => Ok(view),
-            None if decision.awaits_only_ballot() => Err(NoPeers::Bootstrapping),
-            None => Err(NoPeers::NoCluster),
-        }
     }
 }

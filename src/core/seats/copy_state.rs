@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 )]
 #[serde(rename_all = "snake_case")]
 #[cbor(index_only)]
-pub(super) enum CopyState {
+pub(crate) enum CopyState {
     /// It has not spoken, or the seats were stored without their contents.
     #[default]
     #[n(0)]
@@ -58,11 +58,11 @@ pub(super) enum LocalData {
 
 /// What an agent knows about its own server.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
-pub(super) struct LocalServer {
+pub(crate) struct LocalServer {
     pub(super) data: LocalData,
     pub(super) has_asked: bool,
     /// True if it has been given its peers before.
-    pub(super) was_answered: bool,
+    pub(crate) was_answered: bool,
     /// True if it has ever had data of this cluster, or has been started by a launcher.
     pub(super) has_run: bool,
     /// True if its last answer without data told it to create the cluster.
@@ -90,7 +90,7 @@ impl CopyState {
 }
 
 impl LocalServer {
-    pub(super) fn has_any_data(self) -> bool {
+    pub(crate) fn has_any_data(self) -> bool {
         matches!(self.data, LocalData::Present | LocalData::Foreign)
     }
 }

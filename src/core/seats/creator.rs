@@ -1,4 +1,4 @@
-//! Decides whether a server may start on its seat, and which host creates the cluster.
+//! Decides which host creates the cluster.
 //!
 //! Once every seat has said that it is empty, a ballot gives the role to the lowest one whose server is asking. A second
 //! ballot makes that seat full before the server may create anything. Until then no data exists, so the role can pass on.
@@ -13,16 +13,16 @@ use crate::node::NodeId;
 
 /// Everything that the rules read.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct CreatorFacts<'a> {
+pub(crate) struct CreatorFacts<'a> {
     pub(super) me: NodeId,
     pub(super) seats: &'a Seats,
-    pub(super) server: LocalServer,
+    pub(crate) server: LocalServer,
     /// The voters that are permanently gone.
     pub(super) gone: Voters,
     /// Another voter whose seat is full, and whose host may still exist.
-    pub(super) full_voter: Option<NodeId>,
+    pub(crate) full_voter: Option<NodeId>,
     /// Another live host whose server has data, but no full seat.
-    pub(super) unseated_data: Option<NodeId>,
+    pub(crate) unseated_data: Option<NodeId>,
     /// True if any server has ever reported data, or if most voters have given out the decision to bootstrap.
     pub(super) is_data_suspected: bool,
 }
@@ -38,67 +38,55 @@ pub enum Asker {
     Observer,
 }
 
-/// What the local server is told.
+/// What an empty server's host does, unless that server simply joins or waits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(crate) enum Task {
     Create,
-    /// It starts on its data, or joins its peers.
-    Join,
     /// There is no creator, and this host asks the voters for the role.
     Apply,
-    /// It has lost its data, and gets a new ordinal first.
+    /// The server has lost its data, and gets a new ordinal first.
     Renumber,
+}
+
+/// What an empty server lacks while no seat is full.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Lack {
     /// There is no creator, because some seats have not said that they are empty.
-    AwaitSeats,
+    SilentSeats,
     /// This creator has not reported data yet.
-    AwaitCreator(NodeId),
+    ReportOf(NodeId),
     /// There is nothing to join until this host's data has a seat.
-    AwaitData(NodeId),
+    SeatFor(NodeId),
     /// There is nothing to join, and only an operator can name a creator.
-    NoData,
+    Data,
 }
 
 impl CreatorFacts<'_> {
-    pub(super) fn verdict(&self, asker: Asker) -> Verdict {
+    pub(crate) fn task(&self) -> Option<Task> {
         if self.server.has_any_data() {
-            return Verdict::Join;
+            return None;
         }
 
-        let copy_state = self.own_copy_state();
-        if copy_state != CopyState::Lost && self.may_create() {
-            return Verdict::Create;
+        let is_lost = self.own_copy_state() == CopyState::Lost;
+        if !is_lost && self.may_create() {
+            Some(Task::Create)
+        } else if self.may_appoint() {
+            Some(Task::Apply)
+        } else {
+            (is_lost && self.full_voter.is_some()).then_some(Task::Renumber)
         }
-        if self.may_appoint() {
-            return Verdict::Apply;
-        }
-        if self.full_voter.is_some() {
-            return match copy_state {
-                CopyState::Lost => Verdict::Renumber,
-                CopyState::Unknown | CopyState::Empty | CopyState::Joining | CopyState::Full => {
-                    Verdict::Join
-                }
-            };
-        }
-
-        // Servers that make plain requests may run without ever reporting, and must be able to restart.
-        let may_have_run =
-            self.server.was_answered || self.pending_creator().is_some() || self.may_have_data();
-        if asker != Asker::Launcher && may_have_run && copy_state != CopyState::Lost {
-            return Verdict::Join;
-        }
-        self.obstacle()
     }
 
     /// Returns why an empty server has no cluster to join, while no seat is full.
-    pub(super) fn obstacle(&self) -> Verdict {
+    pub(crate) fn lack(&self) -> Lack {
         if let Some(host) = self.unseated_data {
-            Verdict::AwaitData(host)
+            Lack::SeatFor(host)
         } else if let Some(creator) = self.pending_creator() {
-            Verdict::AwaitCreator(creator)
+            Lack::ReportOf(creator)
         } else if self.may_have_data() {
-            Verdict::NoData
+            Lack::Data
         } else {
-            Verdict::AwaitSeats
+            Lack::SilentSeats
         }
     }
 
@@ -113,7 +101,7 @@ impl CreatorFacts<'_> {
     }
 
     /// Returns the holders that have not said that they are empty.
-    pub(super) fn silent_seats(&self) -> impl Iterator<Item = NodeId> {
+    pub(crate) fn silent_seats(&self) -> impl Iterator<Item = NodeId> {
         let silent = self
             .remaining_seats()
             .filter(|seat| seat.copy_state != CopyState::Empty);
@@ -121,7 +109,7 @@ impl CreatorFacts<'_> {
     }
 
     /// Returns a holder whose server may have copied the data, but has not reported that.
-    pub(super) fn joiner(&self) -> Option<NodeId> {
+    pub(crate) fn joiner(&self) -> Option<NodeId> {
         let mut seats = self.remaining_seats();
         Some(
             seats
@@ -150,7 +138,7 @@ impl CreatorFacts<'_> {
     }
 
     /// Returns the creator, if it holds a seat that has not had data since it was named.
-    pub(super) fn pending_creator(&self) -> Option<NodeId> {
+    pub(crate) fn pending_creator(&self) -> Option<NodeId> {
         let creation = self.seats.creation;
         let mut seats = self.remaining_seats();
         let seat = seats.find(|seat| Some(seat.holder) == creation.creator)?;
@@ -184,7 +172,7 @@ impl CreatorFacts<'_> {
         self.allows_new_creator() && self.pending_creator().is_none()
     }
 
-    fn may_have_data(&self) -> bool {
+    pub(crate) fn may_have_data(&self) -> bool {
         self.seats.creation.may_have_data
             || self.is_data_suspected
             || self.seats.entries.iter().any(Seat::has_had_data)
@@ -199,7 +187,7 @@ impl CreatorFacts<'_> {
         (seat.copy_state == CopyState::Unknown).then_some(seat.holder)
     }
 
-    fn own_copy_state(&self) -> CopyState {
+    pub(crate) fn own_copy_state(&self) -> CopyState {
         let seat = self.seats.entry_of(self.me);
         seat.map_or(CopyState::Unknown, |seat| {
             seat.copy_state.after(self.server)

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use super::{copy_state::CopyState, creator::Verdict, notes::Notes, peers::Seating};
+use super::{copy_state::CopyState, creator::Lack, notes::Notes, seating::Seating};
 
 /// Why the seats do not all have their data. Each string is a host's name.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,28 +52,24 @@ impl Seating<'_> {
         }
 
         let has_had_creator = self.seats.creation.creator.is_some();
-        match facts.obstacle() {
-            Verdict::AwaitData(host) => {
+        match facts.lack() {
+            Lack::SeatFor(host) => {
                 let member = self.view.membership.members.get(&host);
                 let is_refused = member.is_some_and(|it| Notes::of(it).refusal.is_some());
                 (!is_refused).then(|| DataProblem::Unseated(self.name_of(host)))
             }
-            Verdict::AwaitCreator(host) if self.policy.is_live(&host) => {
+            Lack::ReportOf(host) if self.policy.is_live(&host) => {
                 Some(DataProblem::CreatorWaits(self.name_of(host)))
             }
-            Verdict::AwaitCreator(host) => Some(DataProblem::CreatorDown(self.name_of(host))),
-            Verdict::NoData if let Some(host) = facts.joiner() => {
+            Lack::ReportOf(host) => Some(DataProblem::CreatorDown(self.name_of(host))),
+            Lack::Data if let Some(host) = facts.joiner() => {
                 Some(DataProblem::UnreportedCopy(self.name_of(host)))
             }
-            Verdict::NoData if self.has_had_data() => Some(DataProblem::AllLost),
-            Verdict::NoData => facts.server.has_asked.then_some(DataProblem::NoCreator {
+            Lack::Data if self.has_had_data() => Some(DataProblem::AllLost),
+            Lack::Data => facts.server.has_asked.then_some(DataProblem::NoCreator {
                 is_awaited: self.intent.has_launcher,
             }),
-            Verdict::AwaitSeats
-            | Verdict::Create
-            | Verdict::Join
-            | Verdict::Apply
-            | Verdict::Renumber => {
+            Lack::SilentSeats => {
                 let is_awaited = has_had_creator
                     || self
                         .policy

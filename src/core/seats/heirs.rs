@@ -12,10 +12,10 @@ use super::{
     evidence::Departure,
     identity::{DataIdentity, Refusal},
     notes::Notes,
-    peers::Seating,
     policy::{Policy, seeks_vote},
     renewal::LISTING_DELAY,
     seat_list::{Heir, Seat},
+    seating::Seating,
 };
 use crate::{
     bootstrap::Attestation,
@@ -171,7 +171,7 @@ impl Seating<'_> {
     /// # Errors
     /// Fails if the data belongs to another cluster, if its member may still run elsewhere, or if later data has filled
     /// its seat.
-    pub(super) fn claim(&self, now: Instant) -> Result<Option<u32>, Refusal> {
+    pub(crate) fn claim(&self, now: Instant) -> Result<Option<u32>, Refusal> {
         let Some(ordinal) = self.ordinal_of_local_data(now)? else {
             return Ok(None);
         };
@@ -254,7 +254,7 @@ impl Seating<'_> {
     }
 
     /// Returns the full seat that was last held at this host's address, while the local server has reported nothing.
-    pub(super) fn own_seat_in_doubt(&self) -> Option<&Seat> {
+    pub(crate) fn own_seat_in_doubt(&self) -> Option<&Seat> {
         let me = self.view.membership.members.get(&self.me)?;
         self.policy.seat_in_doubt(me)
     }

@@ -92,7 +92,7 @@ impl Refusal {
 
 /// The identity that came with the local server's last report of data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Presented {
+pub(crate) struct Presented {
     #[serde(flatten)]
     pub(super) identity: DataIdentity,
     /// True if the holder has run beside this data. It must then be permanently gone before this copy may start.

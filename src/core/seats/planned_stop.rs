@@ -6,9 +6,9 @@ use super::{
     Envelope, Succession,
     copies::{Copies, Holder, MustStay, PlannedStop},
     notes::Notes,
-    peers::Seating,
     policy::replaces_voters,
     seat_list::Seat,
+    seating::Seating,
     view::SuccessionView,
 };
 use crate::membership::check_results;

@@ -92,12 +92,12 @@ pub(super) fn target_size(list: &VoterList, cluster: &Cluster, membership: &Memb
 
 /// One node's view, from which it judges a change.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Policy<'a> {
+pub(crate) struct Policy<'a> {
     pub(super) list: &'a VoterList,
     /// The last known seats. They are those of an earlier list only while this node fits them to the present one.
     pub(super) seats: &'a Seats,
     pub(super) hosts: &'a VoterHosts,
-    pub(super) target_size: usize,
+    pub(crate) target_size: usize,
     pub(super) membership: &'a Membership,
     pub(super) bootstrap: &'a Bootstrap,
     pub(super) cluster_id: ClusterId,
@@ -283,7 +283,7 @@ impl Policy<'_> {
     }
 
     /// Returns true if the server of `id` has data. Its report counts until its seat says so, and if it has no seat.
-    pub(super) fn is_full(&self, id: &NodeId) -> bool {
+    pub(crate) fn is_full(&self, id: &NodeId) -> bool {
         match self.seats.entry_of(*id).map(|seat| seat.copy_state) {
             Some(CopyState::Full) => true,
             Some(CopyState::Lost) => false,
@@ -333,16 +333,16 @@ impl Policy<'_> {
         heirs.map(|heir| heir.agent).collect()
     }
 
-    pub(super) fn has_live_majority(&self) -> bool {
+    pub(crate) fn has_live_majority(&self) -> bool {
         self.list.has_majority(|id| self.is_live(id))
     }
 
     /// Returns true if this agent has started so recently that it may simply not have met the voters yet.
-    pub(super) fn is_still_joining(&self, now: Instant) -> bool {
+    pub(crate) fn is_still_joining(&self, now: Instant) -> bool {
         now < self.started + UNKNOWN_DELAY && !self.has_live_majority()
     }
 
-    pub(super) fn seeks_vote(&self, id: &NodeId) -> bool {
+    pub(crate) fn seeks_vote(&self, id: &NodeId) -> bool {
         self.membership.members.get(id).is_some_and(seeks_vote)
     }
 
@@ -352,7 +352,7 @@ impl Policy<'_> {
         voters.filter(|voter| voter.status.is_active())
     }
 
-    pub(super) fn is_live(&self, id: &NodeId) -> bool {
+    pub(crate) fn is_live(&self, id: &NodeId) -> bool {
         let member = self.membership.members.get(id);
         member.is_some_and(|member| member.status.is_active())
     }

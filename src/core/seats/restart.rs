@@ -6,8 +6,8 @@
 use super::{
     departures::{listed_power, may_be_in_cloud},
     notes::Notes,
-    peers::Seating,
     renewal::RenewalRefused,
+    seating::Seating,
     voter_list::Voters,
 };
 use crate::{discovery::Power, membership::Member, node::NodeId};

@@ -4,9 +4,9 @@ use std::time::Instant;
 
 use super::{
     copy_state::CopyState,
-    creator::{Asker, CreatorFacts, Verdict},
-    peers::Seating,
+    creator::{CreatorFacts, Task},
     seat_list::{Hosts, Seats},
+    seating::Seating,
     voter_list::{VoterList, Voters},
 };
 use crate::{bootstrap::DataLoss, node::NodeId};
@@ -53,14 +53,14 @@ impl CreatorFacts<'_> {
             }
         }
 
-        let verdict = self.verdict(Asker::Launcher);
-        if verdict == Verdict::Apply && requests.is_waiting {
+        let task = self.task();
+        if task == Some(Task::Apply) && requests.is_waiting {
             seats.creation.creator = Some(self.me);
             seats.creation.is_forced = false;
             return LATER_TURN.saturating_mul(self.rank().try_into().unwrap_or(u32::MAX));
         }
         // The other servers may have lost their data too, and must have time to say so.
-        if verdict == Verdict::Renumber && self.server.has_asked {
+        if task == Some(Task::Renumber) && self.server.has_asked {
             seats.renumber(self.me);
         }
         LATER_TURN

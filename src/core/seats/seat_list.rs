@@ -20,7 +20,7 @@ use crate::node::NodeId;
 #[derive(
     Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode,
 )]
-pub(super) struct Seats {
+pub(crate) struct Seats {
     /// The index of that list.
     #[n(0)]
     pub(super) index: u64,
@@ -36,18 +36,18 @@ pub(super) struct Seats {
     #[n(4)]
     pub(super) highest_ordinal: u32,
     #[n(5)]
-    pub(super) creation: Creation,
+    pub(crate) creation: Creation,
 }
 
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode,
 )]
-pub(super) struct Seat {
+pub(crate) struct Seat {
     /// The present holder. A vacant seat has its last one, or the heir for which it is reserved.
     #[n(0)]
     pub(super) holder: NodeId,
     #[n(1)]
-    pub(super) ordinal: u32,
+    pub(crate) ordinal: u32,
     /// The holder's last address.
     #[n(2)]
     pub(super) ip: Option<IpAddr>,
@@ -56,7 +56,7 @@ pub(super) struct Seat {
     #[n(4)]
     #[cbor(default)]
     #[serde(default, rename = "content")]
-    pub(super) copy_state: CopyState,
+    pub(crate) copy_state: CopyState,
     /// The ordinal of the last data that has left this seat, until the seat is full again.
     #[n(5)]
     pub(super) former: Option<u32>,
@@ -114,10 +114,10 @@ pub(super) struct Derivation {
     Encode,
     Decode,
 )]
-pub(super) struct Creation {
+pub(crate) struct Creation {
     /// The only host that may create the cluster.
     #[n(0)]
-    pub(super) creator: Option<NodeId>,
+    pub(crate) creator: Option<NodeId>,
     /// True if an operator has named that host.
     #[n(1)]
     pub(super) is_forced: bool,
@@ -218,12 +218,12 @@ impl Seats {
     }
 
     /// Returns all seats, each with its number.
-    pub(super) fn numbered(&self) -> impl Iterator<Item = (u32, &Seat)> {
+    pub(crate) fn numbered(&self) -> impl Iterator<Item = (u32, &Seat)> {
         (1..).zip(self.entries.iter().take(self.size))
     }
 
     /// Returns the seat that `id` holds, and its number.
-    pub(super) fn seat_of(&self, id: NodeId) -> Option<(u32, &Seat)> {
+    pub(crate) fn seat_of(&self, id: NodeId) -> Option<(u32, &Seat)> {
         self.numbered()
             .find(|(_, seat)| seat.holder == id && !seat.is_vacant)
     }
@@ -274,7 +274,7 @@ impl Seats {
     }
 
     /// Returns the entry of the voter `id`, even if that still waits for a seat.
-    pub(super) fn entry_of(&self, id: NodeId) -> Option<&Seat> {
+    pub(crate) fn entry_of(&self, id: NodeId) -> Option<&Seat> {
         self.entries.get(self.position_of(id)?)
     }
 

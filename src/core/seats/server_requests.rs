@@ -1,14 +1,15 @@
-//! Handles the requests of the local server, and an operator's command to make it the creator.
+//! Notes what the local server and an operator ask of the seats, so that the ballots follow. `start` answers them.
 
 use std::time::{Duration, Instant};
 
 use super::{
     CREATOR_ORDER_TIMEOUT, Succession,
+    consensus::Consensus,
     copy_state::{CopyState, LocalData},
     creator::Asker,
     identity::{DataIdentity, Presented},
     intent::CreatorOrder,
-    peers::{CreatorRefused, NoPeers, Peers, Seating, SeatsVersion},
+    peers::{NoPeers, Peers, SeatsVersion},
     view::SuccessionView,
 };
 use crate::bootstrap::{ClusterId, DataLoss};
@@ -17,34 +18,22 @@ use crate::bootstrap::{ClusterId, DataLoss};
 const WAITING_TIME: Duration = Duration::from_secs(5);
 
 impl Succession {
-    /// Returns the answer to a request for the peers. Unless it comes from an observer, the request says that this host's
-    /// server wants to start.
-    pub(crate) fn peers(
-        &mut self,
-        asker: Asker,
-        view: &SuccessionView<'_>,
-        now: Instant,
-    ) -> Result<Peers, NoPeers> {
-        if view.has_server_changed_list {
-            return Err(NoPeers::ListedByServer);
-        }
-        if asker == Asker::Observer || view.is_listed_by_server {
-            return self.seating_for_server(view)?.answer(Asker::Observer, now);
-        }
-
+    /// Notes that this host's server wants to start.
+    pub(crate) fn note_request(&mut self, asker: Asker) {
         self.intent.server.has_asked = true;
         self.intent.server.has_launcher |= asker == Asker::Launcher;
-        let answer = self.seating_for_server(view)?.answer(asker, now);
+    }
 
+    /// Notes whether the `answer` to that request leaves the server waiting for the choice of a creator.
+    pub(crate) fn note_answer(&mut self, answer: &Result<Peers, NoPeers>, now: Instant) {
         let intent = &mut self.intent.server;
-        match &answer {
+        match answer {
             Ok(_) => intent.waits_until = None,
             Err(NoPeers::Agreeing | NoPeers::AwaitingSeats(_)) => {
                 intent.waits_until = Some(now + WAITING_TIME)
             }
             Err(_) => {}
         }
-        answer
     }
 
     /// Returns the version of the seats, if this node knows those of the cluster `cluster_id`.
@@ -74,18 +63,10 @@ impl Succession {
         self.intent.server.has_other_directory = true;
     }
 
-    /// Asks the voters to store that the empty local server starts with this `ordinal`, and succeeds once they have.
-    pub(crate) fn begin_joining(
-        &mut self,
-        ordinal: u32,
-        view: &SuccessionView<'_>,
-        now: Instant,
-    ) -> Result<(), NoPeers> {
+    /// Asks the voters to store that the empty local server starts with this `ordinal`.
+    pub(crate) fn begin_joining(&mut self, ordinal: u32, now: Instant) {
         self.present(None, now);
         self.intent.server.joins_as = Some(ordinal);
-
-        let seating = self.seating_for_server(view)?;
-        seating.check_joining(ordinal, self.is_undecided())
     }
 
     /// Returns true if the local server was started empty, and has not reported since.
@@ -93,27 +74,9 @@ impl Succession {
         self.intent.server.joins_as.is_some()
     }
 
-    /// Checks that the presented data may start on this host.
-    pub(crate) fn check_presented(
-        &self,
-        view: &SuccessionView<'_>,
-        now: Instant,
-    ) -> Result<(), NoPeers> {
-        match self.seating(view) {
-            Some(seating) if self.presented.is_some() => Ok(seating.claim(now).map(drop)?),
-            Some(_) | None => Ok(()),
-        }
-    }
-
-    /// Asks the voters to make the creator's seat full, and succeeds once they have.
-    pub(crate) fn begin_creation(
-        &mut self,
-        view: &SuccessionView<'_>,
-        now: Instant,
-    ) -> Result<(), NoPeers> {
-        let checked = self.seating_for_server(view)?.check_creation(now);
-        self.intent.server.is_creating = checked == Err(NoPeers::Agreeing);
-        checked
+    /// Asks the voters to make the creator's seat full, or stops asking.
+    pub(crate) fn set_creating(&mut self, is_creating: bool) {
+        self.intent.server.is_creating = is_creating;
     }
 
     /// Returns true if the local server has reported data, and a ballot will shortly make its seat full.
@@ -133,25 +96,14 @@ impl Succession {
     }
 
     /// Makes this node ask for the role of creator, on an operator's word that no server has data.
-    pub(crate) fn order_creation(
-        &mut self,
-        loss: DataLoss,
-        view: &SuccessionView<'_>,
-        now: Instant,
-    ) -> Result<(), CreatorRefused> {
-        if view.is_listed_by_server {
-            return Err(NoPeers::ListedByServer.into());
-        }
-        let seating = self.seating_for_server(view)?;
-        seating.check_order(loss, now)?;
-
-        self.intent.server.order = Some(CreatorOrder {
-            replaces: seating.seats.creation,
+    pub(crate) fn order_creation(&mut self, loss: DataLoss, now: Instant) {
+        let seats = self.consensus().and_then(Consensus::seats);
+        self.intent.server.order = seats.map(|seats| CreatorOrder {
+            replaces: seats.creation,
             loss,
             until: now + CREATOR_ORDER_TIMEOUT,
         });
         self.present(None, now);
-        Ok(())
     }
 
     /// Ends the requests that have been served or have lapsed, and notes if the presented data has turned out to be a copy.
@@ -177,13 +129,5 @@ impl Succession {
         if let Some(presented) = &mut self.presented {
             presented.is_copy |= is_copy;
         }
-    }
-
-    /// A cluster has no seats if it is older than its agents, which then know it only from its servers.
-    fn seating_for_server<'a>(
-        &'a self,
-        view: &'a SuccessionView<'a>,
-    ) -> Result<Seating<'a>, NoPeers> {
-        self.seating(view).ok_or(NoPeers::ListedByServer)
     }
 }

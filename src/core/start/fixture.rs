@@ -37,7 +37,7 @@ impl Agent {
         bootstrap.finish_input(None, now);
         let roster = Roster::default();
         Self {
-            start: Start::decide(&bootstrap, &roster),
+            start: Start::without_seats(&bootstrap, &roster, now),
             bootstrap,
             roster,
         }
@@ -54,7 +54,7 @@ impl Agent {
     pub(crate) fn finish_input(&mut self, now: Instant) {
         self.bootstrap
             .finish_input(self.roster.successors.as_ref(), now);
-        self.start = Start::decide(&self.bootstrap, &self.roster);
+        self.start = Start::without_seats(&self.bootstrap, &self.roster, now);
     }
 
     pub(crate) fn server_attests(&mut self, report: ServerReport, now: Instant) {

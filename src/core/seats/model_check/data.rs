@@ -9,11 +9,12 @@ use crate::{
     node::NodeId,
     seats::{
         copy_state::{CopyState, LocalData, LocalServer},
-        creator::{Asker, CreatorFacts, Verdict},
+        creator::{Asker, CreatorFacts, Task},
         seat_changes::Requests,
         seat_list::{Hosts, Seats},
         voter_list::{VoterList, Voters},
     },
+    start::Verdict,
     state_search::StateSearch,
 };
 
@@ -308,21 +309,16 @@ impl World {
             return;
         }
 
-        match self.facts(host).verdict(Asker::Launcher) {
-            Verdict::Create => {
+        match Verdict::of(&self.facts(host), Asker::Launcher) {
+            Verdict::Task(Task::Create) => {
                 self.hosts[host].server.was_told_to_create = true;
                 self.hosts[host].phase = Phase::ToldToCreate;
             }
             Verdict::Join => self.join(host, ordinal == last_data, mutant),
-            Verdict::Renumber if mutant == Some(Mutant::KeepsLostOrdinal) => {
+            Verdict::Task(Task::Renumber) if mutant == Some(Mutant::KeepsLostOrdinal) => {
                 self.join(host, ordinal == last_data, mutant)
             }
-            Verdict::Apply
-            | Verdict::Renumber
-            | Verdict::AwaitSeats
-            | Verdict::AwaitCreator(_)
-            | Verdict::AwaitData(_)
-            | Verdict::NoData => {}
+            Verdict::Task(_) | Verdict::Wait(_) => {}
         }
     }
 
