@@ -7,33 +7,36 @@
 //! and handle the local server's reports and operator commands (`input_handlers`, `operator`). `start` derives the
 //! decision for the local server from this state.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::SocketAddr,
-    time::Instant,
-};
+use std::{collections::BTreeSet, net::SocketAddr, time::Instant};
 
 use rand::rngs::StdRng;
 
 pub(crate) mod cbor;
 mod cluster;
+mod cluster_queries;
+mod cluster_selection;
 mod config;
 mod decision;
 mod expiry;
-pub(crate) mod incompatible_peers;
+mod incompatible_peers;
 mod input_handlers;
+mod inputs;
 pub mod legacy;
 mod list_correction;
+mod local_server;
 mod message;
 #[cfg(test)]
 mod model_check;
 mod operator;
 mod paxos;
 mod peer_view;
+mod persistence;
+mod reason;
 mod replicated;
 mod server_report;
 mod status;
 mod storage;
+mod successors;
 mod timers;
 
 #[cfg(test)]
@@ -41,68 +44,59 @@ mod fixture;
 #[cfg(test)]
 mod tests;
 
+use self::expiry::Expiry;
+use self::paxos::instance::PaxosInstance;
+use self::storage::outbox::Outbox;
+use self::timers::BootstrapTimers;
 use crate::{
+    bootstrap::local_server::{
+        all_founders_empty_check::EmptyDataCheck, expired_history::AbsenceCheck,
+        rollback_guard::RollbackGuard,
+    },
     node::{Endpoints, NodeId, Role},
-    signing::NodeKey,
 };
-use decision::{
-    all_founders_empty_check::EmptyDataCheck, expired_history::AbsenceCheck, moved_data::MovedData,
-    rollback_guard::RollbackGuard,
-};
-use expiry::Expiry;
-use paxos::instance::PaxosInstance;
-use storage::outbox::Outbox;
-use timers::BootstrapTimers;
 
-pub use cluster::founder_expectation::{
+pub use self::cluster::founder_expectation::{
     FounderExpectation, InvalidFounderCount, MOST_FOUNDERS, NamedFounders,
 };
-pub use cluster::initial_config::{ClusterId, Founder, InitialConfig, Override};
-pub use cluster::server_id::ServerId;
-pub use cluster::{Cluster, Voter, VoterName};
-pub use config::{BallotTiming, BootstrapPolicy, Config, ServerJoinMethod};
-pub use decision::admission_status::{AdmissionDelay, AdmissionStatus};
-pub use decision::instruction::{Conflict, Decision, Group, LocalServerRole};
-pub use decision::reason::list_format::{
-    DisplayList, ElectorateSummary, Founders, OtherExpect, Silence, SilentAddr, UnmatchedVoters,
-};
-pub use decision::reason::{Reason, ReasonEntry, wait_cause::WaitCause};
-pub use decision::recovery::{CancelRefused, RecoveryRequest};
-pub use decision::successors::Successors;
-pub use message::{
+pub use self::cluster::initial_config::{Founder, InitialConfig, Override};
+pub use self::cluster::server_id::ServerId;
+pub use self::cluster::{Cluster, Voter, VoterName};
+pub use self::config::{BallotTiming, BootstrapPolicy, Config, ServerJoinMethod};
+pub use self::message::{
     Accept, AcceptedBefore, Body, EmptyDataProbe, Message, Nack, Outgoing, Prepare, Promise,
     Refusal, ReplicatedStateResponse,
 };
-pub use operator::author::{Author, AuthorName, RECOVERY_AUTHOR};
-pub use operator::directive::{
+pub use self::operator::author::{Author, AuthorName, RECOVERY_AUTHOR};
+pub use self::operator::directive::{
     Directive, DirectiveAction, DirectiveId, DirectiveSummary, GoneTarget,
 };
-pub use operator::forget_directive::{ForgetRefused, LastNodeGeneration, NodeTombstone};
-pub use operator::override_proposal::OverrideProposal;
-pub use operator::override_reply::OverrideReply;
-pub use operator::{DataLoss, OverrideRefused, ResetRefused, ResolveRefused, VouchRefused};
-pub use paxos::ballot::Ballot;
-pub use paxos::certificate::{Acceptance, Certificate, InvalidConfigCertificate};
-pub use paxos::electorate::Electorate;
-pub use peer_view::{Attestation, Contact, PeerView, PeerViewEntry, SeedListing};
-pub(crate) use peer_view::{PeerTable, SeedCoverage, SeedView};
-pub use replicated::signed_server_report::{
+pub use self::operator::forget_directive::{ForgetRefused, LastNodeGeneration, NodeTombstone};
+pub use self::operator::override_proposal::OverrideProposal;
+pub use self::operator::override_reply::OverrideReply;
+pub use self::operator::{DataLoss, OverrideRefused, ResetRefused, ResolveRefused, VouchRefused};
+pub use self::paxos::ballot::Ballot;
+pub use self::paxos::certificate::{Acceptance, Certificate, InvalidConfigCertificate};
+pub use self::paxos::electorate::Electorate;
+pub use self::peer_view::{Contact, PeerView, PeerViewEntry, SeedListing};
+pub(crate) use self::peer_view::{PeerTable, SeedCoverage, SeedView};
+pub use self::replicated::signed_server_report::{
     GroupReport, ListIndex, Report, ReportRef, ServerDataClaim, VoterListGeneration,
 };
-pub use replicated::state::{DirectiveScope, ReplicatedState, Retirement};
-pub use server_report::{EstablishedReport, ReportRefused, ServerReport, VoterRef, VoterReport};
-pub use status::{Server, Status};
-pub use storage::distrust_reasons::UntrustedRecord;
-pub use storage::outbox::UnsavedRecord;
-pub use storage::record::{AcceptedProposal, BootstrapRecord, NodeRecord, PerClusterNameState};
-pub(crate) use storage::start_history::is_further;
-pub use storage::start_history::{BootstrapRecipient, LastStart, StartHistory};
-pub(crate) use timers::pull_spread;
-pub(crate) use {
-    decision::{
-        cluster_selection::Selection, data_identity, expired_history, inputs::DecisionInputs,
-        moved_data, reused_endpoint, rollback_guard, snapshot_restore,
-    },
+pub use self::replicated::state::{DirectiveScope, ReplicatedState, Retirement};
+pub use self::server_report::{
+    EstablishedReport, ReportRefused, ServerReport, VoterRef, VoterReport,
+};
+pub use self::status::{Server, Status};
+pub use self::storage::distrust_reasons::UntrustedRecord;
+pub use self::storage::outbox::UnsavedRecord;
+pub use self::storage::record::{
+    AcceptedProposal, BootstrapRecord, NodeRecord, PerClusterNameState,
+};
+pub(crate) use self::storage::start_history::is_further;
+pub use self::storage::start_history::{BootstrapRecipient, LastStart, StartHistory};
+pub(crate) use self::timers::pull_spread;
+pub(crate) use self::{
     expiry::KEPT_REPORTS,
     operator::override_proposal,
     replicated::{
@@ -111,6 +105,24 @@ pub(crate) use {
     server_report::KnownAgent,
     storage::start_history::EmptyServerClass,
 };
+pub use crate::bootstrap::decision::{Conflict, Decision, Group, LocalServerRole};
+pub use crate::bootstrap::local_server::admission_status::{AdmissionDelay, AdmissionStatus};
+pub use crate::bootstrap::local_server::recovery::{CancelRefused, RecoveryRequest};
+pub use crate::bootstrap::reason::list_format::{
+    DisplayList, ElectorateSummary, Founders, OtherExpect, Silence, SilentAddr, UnmatchedVoters,
+};
+pub use crate::bootstrap::reason::{Reason, ReasonEntry, wait_cause::WaitCause};
+pub use crate::bootstrap::successors::Successors;
+pub(crate) use crate::bootstrap::{
+    cluster_selection::Selection,
+    inputs::DecisionInputs,
+    local_server::{
+        data_identity, expired_history, moved_data, reused_endpoint, rollback_guard,
+        snapshot_restore,
+    },
+};
+pub use crate::cluster_id::ClusterId;
+pub use crate::membership::Attestation;
 
 /// The bootstrap state machine of one agent.
 ///
@@ -312,25 +324,6 @@ impl Bootstrap {
         }
     }
 
-    /// Returns the cluster in which the local server was last started.
-    pub fn started_cluster(&self) -> Option<ClusterId> {
-        self.paxos.record().started_cluster()
-    }
-
-    /// Returns the branch of the cluster's history that the local data is on, if it is or was a voter's. A recovery
-    /// that keeps the cluster id begins a new branch, and uses the log indexes of the abandoned one again.
-    pub(crate) fn branch(&self, decision: &Decision) -> Option<u64> {
-        let record = self.paxos.record();
-        let cluster = self.cluster()?;
-        let newest = record.authority().newest_generation(cluster.id).number;
-
-        // A recovery has begun the newest generation, but the local data is still that of the generation before it.
-        if self.inputs.recovery().is_some() || self.dropped_by_recovery(decision).is_some() {
-            return newest.checked_sub(1);
-        }
-        cluster.has_voter(record.node_id()).then_some(newest)
-    }
-
     /// Returns the view of peers and seed addresses that was last passed in.
     pub(crate) fn peers(&self) -> &PeerTable {
         self.inputs.peers()
@@ -339,292 +332,6 @@ impl Bootstrap {
     /// Runs any timed work that is due, such as starting a ballot or resending a request.
     pub fn handle_timeout(&mut self, now: Instant) {
         self.advance(now);
-    }
-
-    /// Records that the persistent state is unreadable or untrusted ([`Reason::Fault`] or [`Reason::OldRecord`]). From
-    /// then on this agent does not vote, save its record or tell the server to bootstrap.
-    ///
-    /// A fault which says that the state may be a copy keeps the server from starting at all.
-    pub fn handle_fault(&mut self, fault: Reason, now: Instant) {
-        self.inputs.set_fault(fault);
-        self.advance(now);
-    }
-
-    /// Records that writing the state returned by [`Self::poll_save`] failed. Until a write succeeds, this agent does
-    /// not vote, return more state to save or tell the server to bootstrap. The caller must keep the unsaved state,
-    /// retry the write, and finally pass it to [`Self::saved`]. Meanwhile, a server that has started before may resume,
-    /// and the decision and the cluster follow the unsaved state.
-    pub fn save_failed(&mut self, why: String, now: Instant) {
-        self.inputs
-            .set_save_failed(why, self.outbox.record().has_started_server());
-        self.advance(now);
-    }
-
-    /// Records that the local server's cluster is running, and stores the voter list that the server sent.
-    ///
-    /// # Errors
-    /// Fails if the list belongs to another or an unknown cluster, if its entries do not resolve to distinct voters, or
-    /// if this node may not adopt it. The list is then not stored. The id of another cluster is kept for a warning.
-    pub(crate) fn established(
-        &mut self,
-        report: &EstablishedReport,
-        decision: &Decision,
-        now: Instant,
-    ) -> Result<(), ReportRefused> {
-        let result = self.apply_established_report(report, decision);
-
-        let names_other_cluster = matches!(result, Err(ReportRefused::OtherCluster { .. }));
-        let misreported = names_other_cluster.then_some(report.cluster_id);
-        self.inputs.set_misreported(misreported);
-
-        self.advance(now);
-        result
-    }
-
-    /// Stores the voter list as the local server sees it, so that the agent can warn if it differs from the list that
-    /// the agents have agreed on. It is kept in memory only and is not replicated.
-    pub fn server_lists(&mut self, list: Option<EstablishedReport>, now: Instant) {
-        self.inputs.set_server_list(list);
-        self.advance(now);
-    }
-
-    /// Resolves a split brain: keeps the cluster `kept` and gives up every other active cluster with the same name.
-    ///
-    /// # Errors
-    /// Fails if `kept` is not an active cluster.
-    pub fn resolve(
-        &mut self,
-        kept: ClusterId,
-        by: Author,
-        now: Instant,
-    ) -> Result<(), ResolveRefused> {
-        let active = self.paxos.record().active_clusters();
-        if !active.clusters.contains_key(&kept) {
-            return Err(ResolveRefused::Unknown(kept));
-        }
-
-        // Proposed overrides are given up too, so that they cannot become rival clusters later.
-        let mut given_up: BTreeSet<ClusterId> = active.clusters.keys().copied().collect();
-        for proposal in self.offers() {
-            given_up.insert(proposal.initial_config.id());
-        }
-        given_up.remove(&kept);
-
-        self.issue_directive(DirectiveAction::Keep { kept, given_up }, by, now);
-        Ok(())
-    }
-
-    /// Records an operator's command to abandon the cluster `id`, so that it no longer counts as active.
-    ///
-    /// # Errors
-    /// Fails if `id` is neither an active cluster nor a proposed override.
-    pub fn give_up(
-        &mut self,
-        id: ClusterId,
-        by: Author,
-        now: Instant,
-    ) -> Result<(), ResolveRefused> {
-        let proposals = self.offers();
-        let is_proposed = proposals
-            .iter()
-            .any(|proposal| proposal.initial_config.id() == id);
-        let active = self.paxos.record().active_clusters();
-        if !is_proposed && !active.clusters.contains_key(&id) {
-            return Err(ResolveRefused::Unknown(id));
-        }
-
-        self.issue_directive(DirectiveAction::Over(id), by, now);
-        Ok(())
-    }
-
-    /// Records an operator's declaration that a node, or a seed address that never answered, is permanently gone.
-    /// Unless it responds again, it is no longer counted as a possible participant in the bootstrap vote. This unblocks
-    /// a bootstrap that is waiting because too many servers are known.
-    ///
-    /// # Errors
-    /// Fails if the node is alive, or if the node or address is not counted as a possible participant.
-    pub fn vouch(
-        &mut self,
-        gone: GoneTarget,
-        by: Author,
-        now: Instant,
-    ) -> Result<(), VouchRefused> {
-        let action = operator::departed_node_checks::build_gone_directive(gone, &self.inputs)?;
-        self.issue_directive(action, by, now);
-        Ok(())
-    }
-
-    /// Handles an operator's `forget` command for a node that has failed or left, so that the server status and voter
-    /// list that it published are ignored. `last` identifies the last known run of its agent, if it is a gossip member.
-    /// Returns true if the node is still counted as a participant in the bootstrap vote, because it may already have
-    /// voted.
-    ///
-    /// # Errors
-    /// Fails if the node is this one, is alive or is unknown.
-    pub(crate) fn forget(
-        &mut self,
-        id: NodeId,
-        last: Option<LastNodeGeneration>,
-        by: Author,
-        successors: Option<&Successors>,
-        now: Instant,
-    ) -> Result<bool, ForgetRefused> {
-        let mut forgotten = operator::departed_node_checks::build_tombstone(
-            id,
-            last,
-            self.paxos.record(),
-            &self.inputs,
-        )?;
-
-        // The oldest commands expire first, so a new one must be the latest even if another host's clock is ahead.
-        let latest = self.paxos.replicated_state().latest_forget_ms();
-        let at_ms = by.at_ms.max(latest.map_or(0, |at| at.saturating_add(1)));
-        let by = Author { at_ms, ..by };
-
-        // A cluster without a server's list ends once all its founders count as gone. A tombstone
-        // that matches no report only removes the member.
-        let is_founder_with_successors = self.cluster().is_some_and(|cluster| {
-            cluster.has_founder(id)
-                && !cluster.established
-                && Successors::of(successors, cluster.id).is_some()
-        });
-        if is_founder_with_successors {
-            forgotten.report = u64::MAX;
-        }
-        self.issue_directive(DirectiveAction::Forgotten(forgotten), by, now);
-        Ok(self.inputs.electorate().ids.contains_key(&id))
-    }
-
-    /// Returns the agents whose hosts must have stopped before the local data takes its voter's place, each with true if
-    /// this host has that voter's endpoints.
-    pub(crate) fn former_agents(&self) -> Vec<(NodeId, bool)> {
-        let Some(cluster) = self.cluster() else {
-            return Vec::new();
-        };
-        // The decision follows the saved record, so the agents are needed until the claim is on disk.
-        MovedData::find(cluster, self.outbox.record(), &self.inputs)
-            .map(|moved| moved.former_agents(&self.inputs))
-            .unwrap_or_default()
-    }
-
-    /// Takes those of the [`Self::former_agents`] whose hosts have stopped. Returns true if they have changed.
-    pub(crate) fn set_stopped_agents(&mut self, agents: BTreeSet<NodeId>, now: Instant) -> bool {
-        let has_changed = self.inputs.set_stopped_agents(agents);
-        if has_changed {
-            self.advance(now);
-        }
-        has_changed
-    }
-
-    /// Claims the local data as if all its former hosts had stopped. Returns false if no data waits for that, or if it is
-    /// outdated, or if an agent on such a host is alive.
-    pub(crate) fn declare_data_moved(
-        &mut self,
-        successors: Option<&Successors>,
-        now: Instant,
-    ) -> bool {
-        let agents = BTreeSet::from_iter(self.former_agents().into_iter().map(|(id, _)| id));
-        if agents.is_empty() {
-            return false;
-        }
-
-        self.set_stopped_agents(agents, now);
-        self.finish_input(successors, now);
-        let is_claimed = self.cluster().is_some_and(|cluster| {
-            moved_data::is_claimed(cluster, self.paxos.record(), &self.inputs)
-        });
-        // A refused command must not take effect later.
-        if !is_claimed {
-            self.set_stopped_agents(BTreeSet::new(), now);
-        }
-        is_claimed
-    }
-
-    /// Builds fresh persistent state for `bootstrap reset`: a new node id, with no votes and no cluster. The caller
-    /// must save it, then restart this state machine and gossip from it.
-    ///
-    /// # Errors
-    /// Fails if the cluster has been reported as running and `loss` does not allow data loss.
-    pub fn reset(
-        &self,
-        key: NodeKey,
-        loss: DataLoss,
-        by: Author,
-    ) -> Result<BootstrapRecord, ResetRefused> {
-        if let Some(cluster) = self.cluster()
-            && cluster.established
-            && loss == DataLoss::Refused
-        {
-            return Err(ResetRefused(cluster.id));
-        }
-
-        // The old id is not retired while another agent uses it.
-        let has_duplicate = self.inputs.peer_view().duplicate.is_some();
-        let retired_by = if has_duplicate { None } else { Some(by) };
-        Ok(self.paxos.record().after_reset(key, retired_by))
-    }
-
-    /// Returns the nodes that operators have removed with `forget`, according to the saved state, each with the last
-    /// known run of its agent. Nodes without a known run are omitted.
-    pub fn forgotten(&self) -> BTreeMap<NodeId, LastNodeGeneration> {
-        let tombstones = self.outbox.record().replicated_state.tombstones_by_node();
-        tombstones
-            .into_values()
-            .filter_map(|tombstone| Some((tombstone.id, tombstone.last?)))
-            .collect()
-    }
-
-    /// Records evidence that this node's persistent state was copied or rolled back. The node stops voting, unless it
-    /// already knows a chosen initial configuration, which makes earlier votes irrelevant.
-    pub fn doubt(&mut self, distrust: UntrustedRecord, now: Instant) {
-        self.paxos.distrust_record(distrust);
-        self.advance(now);
-    }
-
-    /// Returns this node's persistent state under a new identity, or `None` if giving up the current id would lose
-    /// something, such as a vote or the link to the server's data.
-    pub fn afresh(&self, new_key: NodeKey) -> Option<BootstrapRecord> {
-        if self.inputs.server_holds_data() {
-            return None;
-        }
-        self.paxos.record().afresh(new_key)
-    }
-
-    /// Returns the reason why the persistent state cannot be read, trusted or written, if there is one.
-    pub fn fault(&self) -> Option<&Reason> {
-        self.inputs.fault()
-    }
-
-    /// Returns true if the replicated state and the local server's start history have no unsaved changes.
-    pub fn is_durable(&self) -> bool {
-        let saved = self.outbox.record();
-        let latest = self.paxos.record();
-        saved.replicated_state == latest.replicated_state && saved.notes == latest.notes
-    }
-
-    /// Returns the persistent bootstrap state to write to disk, if it has changed. Returns `None` while there is a
-    /// fault.
-    pub fn poll_save(&mut self) -> Option<UnsavedRecord> {
-        if self.inputs.fault().is_some() {
-            None
-        } else {
-            self.outbox.poll_save(self.paxos.record())
-        }
-    }
-
-    /// Returns the record that [`Self::poll_save`] last returned, or the initial record. For callers that must rewrite
-    /// the file because other data in it has changed.
-    pub fn repeat_save(&self) -> UnsavedRecord {
-        self.outbox.repeat_save()
-    }
-
-    /// Confirms that the persistent state in `unsaved` is on disk and would survive a power failure. Messages and
-    /// decisions that were withheld until this write are released, and any earlier write failure is cleared.
-    pub fn saved(&mut self, unsaved: UnsavedRecord, now: Instant) {
-        self.outbox.saved(unsaved);
-        if self.inputs.clear_save_failed() {
-            self.advance(now);
-        }
     }
 
     /// Returns the next message to send. The protocol tolerates loss, duplication and reordering.
@@ -636,28 +343,9 @@ impl Bootstrap {
         message
     }
 
-    /// Returns true if the server may act on `decision` even if the record cannot be saved.
-    pub fn needs_no_write(&self, decision: &Decision) -> bool {
-        storage::write_failure::allows(decision, self.outbox.record(), self.paxos.record())
-    }
-
     /// Returns the time at which to call [`Self::handle_timeout`], unless another input arrives first.
     pub fn poll_timeout(&self) -> Option<Instant> {
         self.timers.next_deadline()
-    }
-
-    /// Returns the record that the agent acts on: the saved one, unless it carries on from memory because writes fail.
-    pub(crate) fn record(&self) -> &BootstrapRecord {
-        if self.inputs.is_in_memory() {
-            self.paxos.record()
-        } else {
-            self.outbox.record()
-        }
-    }
-
-    /// Returns the record with its unsaved changes.
-    pub(crate) fn latest_record(&self) -> &BootstrapRecord {
-        self.paxos.record()
     }
 
     pub(crate) fn inputs(&self) -> &DecisionInputs {
@@ -674,258 +362,9 @@ impl Bootstrap {
         self.hold.as_ref()
     }
 
-    pub(crate) fn rollback_guard(&self) -> &RollbackGuard {
-        &self.rollback_guard
-    }
-
-    pub(crate) fn absence_check(&self) -> &AbsenceCheck {
-        &self.absence_check
-    }
-
-    /// Returns the known overrides (lists of initial cluster members that an operator set by hand), each with the
-    /// initial members that have not accepted it.
-    pub fn offers(&self) -> Vec<OverrideProposal> {
-        override_proposal::list_proposals(self.paxos.replicated_state()).collect()
-    }
-
-    /// Returns the manual bootstrap commands that are in effect: those that choose which cluster to keep after a split
-    /// brain, and those that declare a node or address permanently gone. A declaration is omitted if its node or
-    /// address is responding again.
-    pub fn directives(&self) -> Vec<DirectiveSummary> {
-        let is_responding_again = |action: &DirectiveAction| {
-            action
-                .gone()
-                .is_some_and(|gone| self.inputs.is_responding(gone))
-        };
-        operator::directive::summarize_directives(&self.paxos.replicated_state().directives)
-            .filter(|directive| !is_responding_again(&directive.said))
-            .collect()
-    }
-
-    /// Returns, for each server that holds data of this node's cluster, the id of its agent.
-    pub fn holders(&self) -> &BTreeMap<ServerId, NodeId> {
-        &self.selection.holders
-    }
-
-    /// Returns the cluster that this node belongs to, according to the state saved on disk. The agent gossips this
-    /// cluster's id, the version of its voter list, and whether it is running.
-    pub fn cluster(&self) -> Option<&Cluster> {
-        self.selection.cluster.as_ref()
-    }
-
-    /// Returns the ids of the present and former clusters in the replicated state.
-    pub(crate) fn known_clusters(&self) -> impl Iterator<Item = ClusterId> {
-        self.paxos
-            .record()
-            .replicated_state
-            .initial_configs
-            .keys()
-            .copied()
-    }
-
-    /// Returns true if the server of a trusted node (an initial member, or a voter that one has listed) has listed the voters.
-    pub(crate) fn has_server_list(&self) -> bool {
-        let Some(cluster) = self.cluster() else {
-            return false;
-        };
-        if cluster.config_index > 0 {
-            return true;
-        }
-
-        // A server may also give its first list the version 0.
-        let is_alive = |id| self.inputs.is_alive(id);
-        let authority = self.paxos.record().authority();
-        let selection =
-            || authority.select_voter_list(cluster.id, cluster.initial_config.as_ref(), &is_alive);
-        cluster.established && selection().list.is_some()
-    }
-
-    /// Returns `voter`, unless it is dead and a live agent reports the data of its server.
-    pub(crate) fn current_agent_of(&self, voter: NodeId, cluster_id: ClusterId) -> NodeId {
-        let authority = self.paxos.record().authority();
-        authority.current_agent_of(voter, cluster_id, &|id| self.inputs.is_alive(id))
-    }
-
-    /// Returns the latest list from the servers of the nodes that the succession of voters has `chosen`.
-    pub(crate) fn voters_listed_by(&self, chosen: &BTreeSet<NodeId>) -> Option<Successors> {
-        let cluster_id = self.cluster()?.id;
-        let list = self
-            .paxos
-            .record()
-            .authority()
-            .latest_list_by(cluster_id, chosen)?;
-
-        Some(Successors {
-            cluster_id,
-            voters: list.voters.clone(),
-            config_index: Some(list.index.value),
-            has_creator: false,
-            is_restarted: false,
-        })
-    }
-
     /// Returns the address of an agent that has answered, but whose release is too old or too new to be a member.
     pub(crate) fn incompatible_peer(&self) -> Option<SocketAddr> {
         self.inputs.protocols().incompatible.keys().next().copied()
-    }
-
-    /// Returns true if any server has reported that it has data of a cluster, or runs in one.
-    pub(crate) fn has_had_server(&self) -> bool {
-        self.paxos.replicated_state().has_data()
-    }
-
-    pub(crate) fn named_clusters(&self) -> BTreeSet<ClusterId> {
-        self.paxos.replicated_state().named_clusters()
-    }
-
-    /// Returns true if anything but a vote ties this agent to its cluster: its server's data or start, an override that it
-    /// has accepted, its settings, or a state that it cannot change.
-    pub(crate) fn has_stake(&self) -> bool {
-        let record = self.paxos.record();
-        let own_report = record.replicated_state.reports.get(&record.node_id());
-        let has_reported = own_report.is_some_and(|report| {
-            report.claimed_clusters().next().is_some() || !report.consents.is_empty()
-        });
-
-        has_reported
-            || record.notes.is_some()
-            || self.inputs.server_holds_data()
-            || self.inputs.pinned_cluster().is_some()
-            || self.inputs.fault().is_some()
-    }
-
-    /// Returns true if this agent is an initial member of any cluster that it knows.
-    pub(crate) fn is_founder(&self) -> bool {
-        let mut configs = self.paxos.replicated_state().initial_configs.values();
-        configs.any(|config| config.founder(self.paxos.me()).is_some())
-    }
-
-    /// Forgets every cluster. The caller checks that this agent has no vote, and no other [stake](Self::has_stake).
-    pub(crate) fn forget_clusters(&mut self, now: Instant) {
-        self.paxos.forget_clusters();
-        self.advance(now);
-    }
-
-    /// Returns true if any server has reported that it has data of this cluster, or runs in it.
-    pub(crate) fn has_report_about(&self, cluster_id: ClusterId) -> bool {
-        self.paxos.replicated_state().has_report_about(cluster_id)
-    }
-
-    /// Returns true if the last report of the node `id` says that its server has data of this cluster.
-    pub(crate) fn claims_data(&self, id: NodeId, cluster_id: ClusterId) -> bool {
-        let claim = self.paxos.replicated_state().data_claim_of(id);
-        claim.is_some_and(|claim| claim.cluster_id == cluster_id)
-    }
-
-    /// Returns true if the last reports of both nodes are about the data of one server.
-    pub(crate) fn report_same_server(&self, one: NodeId, other: NodeId) -> bool {
-        let state = self.paxos.replicated_state();
-        let claims = state.data_claim_of(one).zip(state.data_claim_of(other));
-        claims.is_some_and(|(one, other)| one.is_same_server(other))
-    }
-
-    /// Returns what this agent remembers about starting its server in this cluster.
-    pub(crate) fn start_history(&self, cluster_id: ClusterId) -> Option<&StartHistory> {
-        self.paxos.record().start_history(cluster_id)
-    }
-
-    /// Returns the local server's last report.
-    pub(crate) fn server_report(&self) -> Option<&ServerReport> {
-        self.inputs.server()
-    }
-
-    /// Records that the local server has been given its peers, and may start with them at any time.
-    pub(crate) fn record_peers_given(&mut self, cluster_id: ClusterId, create: bool, now: Instant) {
-        let has_data = self.claims_data(self.paxos.me(), cluster_id);
-        // The record would make data that nothing identifies count as this cluster's.
-        if self.inputs.server_holds_data() && !has_data {
-            return;
-        }
-
-        let before = self.start_history(cluster_id).cloned();
-        self.paxos.update_start_history(cluster_id, |history| {
-            history.record_peers_given(create, has_data)
-        });
-
-        if self.start_history(cluster_id) != before.as_ref() {
-            self.advance(now);
-        }
-    }
-
-    /// Returns what this agent has last published about its server's data.
-    pub(crate) fn own_data_claim(&self) -> Option<&ServerDataClaim> {
-        self.paxos.record().own_data_claim()
-    }
-
-    /// Returns the stored report of a server that starts from its peers. Such a server reports only when it starts.
-    pub(crate) fn stored_report(&self) -> Option<ServerReport> {
-        let record = self.paxos.record();
-        let claim = record.own_data_claim()?;
-        let history = record.start_history(claim.cluster_id)?;
-
-        history.has_run_from_peers().then(|| ServerReport {
-            has_state: true,
-            cluster_id: Some(claim.cluster_id),
-            once: true,
-            ..ServerReport::blank(claim.server_id.clone())
-        })
-    }
-
-    /// Returns true if the local server was last told to create its cluster, and has not reported data since.
-    pub(crate) fn is_about_to_create(&self) -> bool {
-        let record = self.paxos.record();
-        let history = record.notes.as_ref();
-        history.is_some_and(StartHistory::was_told_to_create) && record.own_data_claim().is_none()
-    }
-
-    /// Forgets that the local server has run, on an operator's word that it has no data.
-    pub(crate) fn forget_server_starts(&mut self, cluster_id: ClusterId, now: Instant) {
-        self.paxos.update_start_history(cluster_id, |history| {
-            *history = StartHistory::new(cluster_id);
-        });
-
-        let claim = self.paxos.record().own_data_claim();
-        let last_id = self.inputs.server().map(|server| &server.server_id);
-        if let Some(id) = last_id.or(claim.map(|claim| &claim.server_id)) {
-            let report = ServerReport {
-                once: true,
-                ..ServerReport::blank(id.clone())
-            };
-            self.inputs.record_waiting(now);
-            self.inputs.set_server(report);
-        }
-        self.advance(now);
-    }
-
-    /// Returns the initial configurations of the active clusters, if there may be several and none has had a server.
-    pub(crate) fn serverless_rivals(&self) -> Vec<InitialConfig> {
-        let certificates = &self.paxos.replicated_state().initial_configs;
-        let is_committed = self.inputs.server().is_some() || self.inputs.pinned_cluster().is_some();
-        if certificates.len() < 2 || is_committed || self.has_had_server() {
-            return Vec::new();
-        }
-
-        let active = self.paxos.record().active_clusters();
-        certificates
-            .keys()
-            .filter_map(|id| active.initial_config(*id))
-            .cloned()
-            .collect()
-    }
-
-    /// Deletes the initial configuration of one of the [`Self::serverless_rivals`]. A peer that keeps it can send it again.
-    pub(crate) fn discard_cluster(&mut self, id: ClusterId, now: Instant) {
-        self.paxos.remove_certificate(id);
-        self.advance(now);
-    }
-
-    /// Returns the signed votes that prove how this node's cluster was bootstrapped. Returns `None` if there are none,
-    /// for example because the cluster existed before its agents.
-    pub fn certificate(&self) -> Option<&Certificate> {
-        self.paxos
-            .replicated_state()
-            .initial_configs
-            .get(&self.selection.cluster.as_ref()?.id)
     }
 
     /// Returns a hash of the saved bootstrap state that agents replicate to each other, so that peers can detect
@@ -939,21 +378,6 @@ impl Bootstrap {
         } else {
             self.expiry.digest(&saved.replicated_state, scope)
         }
-    }
-
-    /// Returns the id of the agent that runs beside the cluster's leader, if it has recently told this agent whether
-    /// the local server has been added to the cluster.
-    pub fn admits(&self) -> Option<NodeId> {
-        self.inputs.admission_sender()
-    }
-
-    /// Returns true if the local server is joining: it has no data and is waiting to be started, or it has been started
-    /// and is not in a voter list yet.
-    pub fn server_comes(&self, now: Instant) -> bool {
-        let history = self.paxos.record().notes.as_ref();
-        let is_newcomer = history.is_some_and(|history| history.newcomer);
-        let has_begun_joining = is_newcomer && self.inputs.server_holds_data();
-        self.inputs.is_empty_and_waiting(now) || has_begun_joining
     }
 
     /// Returns true if this node has cast a Paxos vote, or is configured so that it may cast one.
@@ -971,18 +395,5 @@ impl Bootstrap {
     /// Returns true if this node has made a Paxos promise or accept, whether or not that is saved yet.
     pub fn has_voted(&self) -> bool {
         self.paxos.record().has_voted()
-    }
-
-    /// Returns the highest ordinal (integer member id) ever assigned according to the saved state, or `None` if no
-    /// cluster is known.
-    pub fn number_on_disk(&self) -> Option<u16> {
-        let cluster = self.cluster()?;
-        let saved = self.outbox.record();
-        Some(saved.authority().highest_ordinal(cluster.id))
-    }
-
-    /// Returns whether the local server has data, has none, or has not said yet, for publication in gossip.
-    pub fn attestation(&self) -> Attestation {
-        self.inputs.attestation()
     }
 }

@@ -67,16 +67,12 @@ use self::{
     read_only_context::gossip_context,
 };
 use crate::{
-    bootstrap::{
-        ClusterId,
-        incompatible_peers::{PeerProtocolMismatch, ProtocolCheckResults},
-    },
+    cluster_id::ClusterId,
     counters::Counters,
-    membership::Metadata,
-    membership::{Member, MemberStatus, Membership, Reach},
+    membership::{Member, MemberStatus, Membership, Metadata, Reach},
     node::{Epoch, NodeId},
-    wire::ForeignSender,
-    wire::{Gate, KeyChange, KeyState, Keyring},
+    protocol_checks::{PeerProtocolMismatch, ProtocolCheckResults},
+    wire::{ForeignSender, Gate, KeyChange, KeyState, Keyring},
 };
 
 pub(crate) use self::join::{Affiliation, FRESH_LISTING};

@@ -6,6 +6,7 @@
 
 pub mod backoff;
 pub mod bootstrap;
+mod cluster_id;
 pub mod counters;
 #[expect(missing_docs, reason = "internal; some names need no comment")]
 pub mod discovery;
@@ -14,6 +15,7 @@ pub mod escape;
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod gossip;
+pub mod held_back;
 pub mod key_rollout;
 pub mod machine;
 pub mod membership;
@@ -24,6 +26,7 @@ pub mod node;
 pub mod poll_schedule;
 #[expect(missing_docs, reason = "internal; some names need no comment")]
 pub mod problem_code;
+mod protocol_checks;
 pub mod quorum;
 pub mod release;
 pub mod roster;

@@ -7,6 +7,7 @@ mod following;
 mod former_host;
 #[cfg(test)]
 mod model_check;
+mod own_metadata;
 mod own_tags;
 mod peer_view;
 mod persist;
@@ -14,6 +15,7 @@ mod recovery;
 mod refresh_schedule;
 mod rpc_dispatch;
 mod seat_requests;
+mod seat_updates;
 mod server_liveness;
 mod server_requests;
 mod trusted_members;

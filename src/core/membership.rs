@@ -5,7 +5,6 @@ mod coordinate;
 pub mod datacenter;
 pub(crate) mod drift;
 pub mod former_id;
-pub mod held_back;
 mod metadata;
 mod reserved_tag;
 pub mod standing;
@@ -26,11 +25,10 @@ use serde::{Deserialize, Serialize};
 pub use self::reserved_tag::ReservedTag;
 pub use self::{
     coordinate::{Coordinate, DIMENSIONS, ImpossibleCoordinate, distance},
-    metadata::{BootstrapSummary, Metadata},
+    metadata::{Attestation, BootstrapSummary, Metadata},
 };
 
 use crate::{
-    bootstrap::Voter,
     node::{Epoch, NodeId, Role},
     string_enum::StringEnum,
 };
@@ -166,19 +164,6 @@ pub struct Membership {
 }
 
 impl Membership {
-    /// Returns a voter's agent. If the voter is known only by an endpoint, an active member comes first.
-    pub fn agent_of(&self, voter: &Voter) -> Option<&Member> {
-        if let Some(id) = voter.id {
-            return self.members.get(&id);
-        }
-        let agents = self
-            .members
-            .values()
-            .filter(|member| voter.is(member.id, &member.endpoints));
-        // `false` sorts first, so this is the first active agent if there is one.
-        agents.min_by_key(|member| !member.status.is_active())
-    }
-
     /// Returns the members that are alive or suspect.
     pub fn active(&self) -> impl Iterator<Item = &Member> {
         self.members

@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     bootstrap::{Attestation, Cluster, Conflict, Decision, Reason, Status, Voter, WaitCause},
-    membership::{Member, MemberStatus, Membership, held_back::HeldBack},
+    held_back::HeldBack,
+    membership::{Member, MemberStatus, Membership},
     node::{NodeId, Role},
 };
 

@@ -12,9 +12,10 @@
 //! - `seat_list` orders and numbers the voters, `copy_state` says which of them have data, and `heirs` returns data to its seat.
 //!   `creator` chooses the host that creates the server's cluster. `seating`, `seat_changes` and `data_problem` apply these
 //!   to one node's view.
+//! - `messages` handles what the peers send, and `saving` what is stored.
 //! - `copies` says whether a host may go, `recheck` has the copies that stay checked again, and `planned_stop` marks its seat.
 //! - `renewal` starts a new list without a live majority, from the inventories that `operator/cloud/inventory` takes.
-//!   `restart` does so on an operator's word, or if only the agents' state was lost.
+//!   `restart` does so on an operator's word, or if only the agents' state was lost. `new_list` drives both.
 //! - `voter_hosts` remembers the current voters' instances, also if a server lists the voters.
 //! - `abandoned` deletes the initial configuration of a cluster that has ended with its hosts.
 //! - `model_check` shows that one list is chosen for each change, and that no partition has two quorums, even across a
@@ -28,6 +29,7 @@ mod copy_state;
 mod creator;
 mod data_problem;
 mod departures;
+mod envelope;
 mod evidence;
 mod heirs;
 mod identity;
@@ -35,15 +37,19 @@ mod inquiry;
 mod intent;
 mod inventory;
 mod list_state;
+mod messages;
 #[cfg(test)]
 mod model_check;
+mod new_list;
 mod notes;
 mod peers;
 mod planned_stop;
 mod policy;
 mod recheck;
+mod record;
 mod renewal;
 mod restart;
+mod saving;
 mod schedule;
 mod seat_changes;
 mod seat_list;
@@ -56,21 +62,20 @@ mod voter_list;
 
 use std::time::{Duration, Instant};
 
-use minicbor::{Decode, Encode};
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
-use serde::{Deserialize, Serialize};
 
 use self::{
-    abandoned::{EndCheck, Rivalry},
+    abandoned::EndCheck,
     announcement::Readiness,
-    consensus::{Body, Consensus, DurableState, Message, Outgoing, Vote},
+    consensus::{Consensus, DurableState, Message, Outgoing},
     departures::Departures,
+    envelope::Envelope,
     identity::Presented,
     inquiry::Inquiry,
     notes::Notes,
     policy::{Policy, target_size},
-    recheck::{RecheckMessage, Rechecks},
-    renewal::{Renewal, RenewalView},
+    recheck::Rechecks,
+    renewal::Renewal,
     schedule::{BallotSchedule, Proposal},
     seat_changes::LATER_TURN,
     seat_list::Seats,
@@ -90,19 +95,21 @@ pub use self::{
     peers::{Awaited, CreatorRefused, NoPeers, Peer, PeerStatus, Peers, SeatsVersion},
     policy::{replaces_voters, seeks_vote, unlisted_hosts, waiting_hosts},
     recheck::{RECHECK_TIMEOUT, Rechecked},
+    record::{ListRecord, SuccessionRecord},
     renewal::RenewalRefused,
     voter_hosts::VoterHosts,
 };
 pub(crate) use self::{
     copy_state::CopyState,
     creator::{CreatorFacts, Lack, Task},
+    envelope::SuccessionMessage,
     intent::Intent,
     seating::Seating,
     view::SuccessionView,
 };
 use crate::{
     bootstrap::{Cluster, ClusterId, DisplayList, InitialConfig, StartHistory, Voter},
-    membership::{Member, Membership, ReservedTag},
+    membership::Membership,
     node::NodeId,
 };
 
@@ -113,67 +120,6 @@ pub const HANDOVER_TIMEOUT: Duration = Duration::from_secs(25);
 pub const CREATOR_ORDER_TIMEOUT: Duration = Duration::from_secs(8);
 /// Time after which a host that the platform does not list is no longer new, but lacks its tag.
 const NEW_HOST_TIME: Duration = Duration::from_secs(90);
-/// Limit on the messages that wait for the disk. A lost message only costs a ballot.
-const MAX_HELD_MESSAGES: usize = 256;
-
-/// The state that must survive a restart. Each part has a file of its own.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct SuccessionRecord {
-    /// `None` while there is nothing to store about the agents' own list, as with a driver.
-    pub list: Option<ListRecord>,
-    /// The voters' hosts. They are kept both with a driver and with seats.
-    pub hosts: VoterHosts,
-}
-
-/// The agents' own list, and this node's vote on the next one.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ListRecord {
-    node: NodeId,
-    cluster_id: ClusterId,
-    #[serde(flatten)]
-    state: DurableState,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    presented: Option<Presented>,
-}
-
-/// The wire format. Its variant numbers set it apart from the messages of the membership RPC. The seats belong to the
-/// list in the same message.
-#[derive(Debug, Encode, Decode)]
-enum Envelope {
-    #[n(32)]
-    Succession(#[n(0)] ClusterId, #[n(1)] Message, #[n(2)] Option<Seats>),
-    /// Asks for the recipient's list, and for the hosts of its voters.
-    #[n(33)]
-    Inquiry(#[n(0)] ClusterId),
-    #[n(34)]
-    Hosts(
-        #[n(0)] ClusterId,
-        #[n(1)] VoterList,
-        #[n(2)] VoterHosts,
-        #[n(3)] Option<Seats>,
-    ),
-    /// Questions go only to agents that announce a checked copy.
-    #[n(35)]
-    Recheck(#[n(0)] ClusterId, #[n(1)] RecheckMessage),
-}
-
-/// A decoded message from a peer.
-#[derive(Debug)]
-pub(crate) struct SuccessionMessage(Envelope);
-
-impl SuccessionMessage {
-    /// Returns `None` if the bytes belong to another protocol.
-    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        minicbor::decode(bytes).ok().map(Self)
-    }
-
-    pub(crate) fn only_reads(&self) -> bool {
-        matches!(
-            self.0,
-            Envelope::Inquiry(_) | Envelope::Recheck(_, RecheckMessage::Question(_))
-        )
-    }
-}
 
 /// The succession's state machine.
 ///
@@ -313,82 +259,6 @@ impl Succession {
         seats.is_some_and(|seats| seats.creation.creator.is_some())
     }
 
-    /// Starts a new list, on an operator's word that the voters which are down or `silent` are permanently gone. Returns
-    /// false if most voters are alive. Nothing is changed then, so that the command can be repeated on any host.
-    pub(crate) fn restart_list(
-        &mut self,
-        silent: &Voters,
-        view: &SuccessionView<'_>,
-        now: Instant,
-    ) -> Result<bool, RenewalRefused> {
-        let Some(voters) = self.plan_restart(silent, view, now)? else {
-            return Ok(false);
-        };
-        self.start_list(voters, restart::UNSEEN_ORDINALS, view);
-        Ok(true)
-    }
-
-    /// Starts a new list if the agents that lack a majority have been replaced by new ones beside the same data.
-    fn seat_heirs(&mut self, view: &SuccessionView<'_>) {
-        if self.may_vote(view)
-            && let Some(voters) = self
-                .seating(view)
-                .and_then(|seating| seating.holders_and_heirs())
-        {
-            tracing::warn!("most voters have new agents, so their hosts start a new list");
-            self.start_list(voters, 0, view);
-        }
-    }
-
-    fn start_list(&mut self, voters: Voters, unseen_ordinals: u32, view: &SuccessionView<'_>) {
-        let Some((_, consensus)) = &mut self.current else {
-            return;
-        };
-
-        let messages = consensus.restart(voters);
-        self.carry_seats_over(unseen_ordinals, view);
-        self.on_new_list(view.membership);
-        self.hold(messages);
-    }
-
-    /// Returns the voters that [`Self::restart_list`] would choose, or `None` if most of the present ones are alive.
-    pub(crate) fn plan_restart(
-        &self,
-        silent: &Voters,
-        view: &SuccessionView<'_>,
-        now: Instant,
-    ) -> Result<Option<Voters>, RenewalRefused> {
-        if view.is_listed_by_server {
-            return Err(RenewalRefused::ListedByServer);
-        }
-        let seating = self.seating(view).ok_or(RenewalRefused::NoCluster)?;
-        let policy = seating.policy;
-        let list = policy.list;
-        if list.has_majority(|voter| policy.is_live(voter) && !silent.contains(voter)) {
-            return Ok(None);
-        }
-        if !self.may_vote(view) {
-            return Err(RenewalRefused::Untrusted);
-        }
-        if policy.is_still_joining(now) {
-            return Err(RenewalRefused::Starting);
-        }
-        seating.check_restart(silent)?;
-
-        // A host that has not joined this cluster would never hear of its seat.
-        let has_joined = |id: &NodeId| {
-            let host = view.membership.members.get(id);
-            *id == self.me
-                || host.is_some_and(|it| it.bootstrap.cluster_id == Some(view.cluster.id))
-        };
-        let mut voters = policy.remaining_hosts(silent);
-        voters.retain(has_joined);
-        if voters.is_empty() {
-            return Err(RenewalRefused::NoHosts(policy.target_size));
-        }
-        Ok(Some(voters))
-    }
-
     /// Returns true if the list descends from one that was started after the loss of a majority.
     pub(crate) fn is_restarted(&self) -> bool {
         self.consensus()
@@ -466,38 +336,6 @@ impl Succession {
         notes.encode()
     }
 
-    /// Returns those of the `rivals` that have ended. If this node's own cluster may be one, it asks the platform.
-    pub(crate) fn abandoned_clusters(
-        &mut self,
-        rivals: &[InitialConfig],
-        membership: &Membership,
-        now: Instant,
-    ) -> Vec<ClusterId> {
-        let rivalry = Rivalry {
-            rivals,
-            membership,
-            me: self.me,
-            own_cluster: self.current.as_ref().map(|(id, _)| *id),
-            end_check: &self.end_check,
-        };
-        let abandoned = rivalry.abandoned_clusters();
-
-        let is_live = |id: &NodeId| membership.active().any(|member| member.id == *id);
-        let is_remnant = |consensus: &Consensus| {
-            consensus.state().was_voter && !consensus.list().has_majority(is_live)
-        };
-        let may_have_ended = rivalry.has_working_rival()
-            && self.intent.is_eager()
-            && self.own_scope(membership).is_some()
-            && self.consensus().is_some_and(is_remnant);
-        if may_have_ended {
-            self.end_check.ask_if_due(&self.hosts, &mut self.rng, now);
-        } else {
-            self.end_check.stop_asking();
-        }
-        abandoned
-    }
-
     /// Adopts the lists that members announce, and starts a ballot if one is due. `view` is `None` without a cluster.
     pub(crate) fn update(&mut self, view: Option<&SuccessionView<'_>>, now: Instant) {
         let Some(view) = view else {
@@ -550,114 +388,6 @@ impl Succession {
         }
     }
 
-    pub(crate) fn handle_message(
-        &mut self,
-        from: NodeId,
-        SuccessionMessage(envelope): SuccessionMessage,
-        view: &SuccessionView<'_>,
-        now: Instant,
-    ) {
-        let (Envelope::Succession(cluster_id, ..)
-        | Envelope::Inquiry(cluster_id)
-        | Envelope::Hosts(cluster_id, ..)
-        | Envelope::Recheck(cluster_id, _)) = envelope;
-        if cluster_id != view.cluster.id {
-            return;
-        }
-        self.select_cluster(view.cluster);
-
-        match envelope {
-            Envelope::Succession(_, message, seats) => {
-                self.learn(from, &message.list, seats.clone(), view);
-                self.derive_missing_seats(view);
-
-                if self.has_better_seats_for(&message, seats.as_ref()) {
-                    self.send_list(from);
-                } else {
-                    self.process(from, message, view, now);
-                }
-            }
-            Envelope::Inquiry(_) => self.answer_inquiry(from, cluster_id),
-            Envelope::Recheck(_, message) => self.rechecks.handle_message(from, message, now),
-            Envelope::Hosts(_, list, hosts, seats) => {
-                self.learn(from, &list, seats, view);
-                self.derive_missing_seats(view);
-                self.hosts.complete(&self.present_voters(view), hosts);
-            }
-        }
-    }
-
-    pub(crate) fn inventory_request(&self) -> Option<&InventoryRequest> {
-        match &self.renewal {
-            Some(renewal) => renewal.request(),
-            None => self.end_check.request.as_ref(),
-        }
-    }
-
-    /// Handles the answer to the current [`Self::inventory_request`] while a conflict leaves this node without a cluster.
-    pub(crate) fn handle_inventory_in_conflict(
-        &mut self,
-        inventory: &Inventory,
-        membership: &Membership,
-    ) {
-        if let Some(scope) = self.own_scope(membership)
-            && let Some((cluster_id, consensus)) = &self.current
-        {
-            let list = (*cluster_id, consensus.list());
-            self.end_check
-                .handle_inventory(inventory, list, &self.hosts, scope, membership);
-        }
-    }
-
-    /// Handles the failure of the current [`Self::inventory_request`].
-    pub(crate) fn handle_inventory_failure(&mut self, now: Instant) {
-        if let Some(renewal) = &mut self.renewal {
-            renewal.give_up(Obstacle::NoInventory, now);
-        }
-    }
-
-    /// Continues a renewal with the answer to the current [`Self::inventory_request`].
-    pub(crate) fn handle_inventory(
-        &mut self,
-        inventory: &Inventory,
-        view: &SuccessionView<'_>,
-        now: Instant,
-    ) {
-        let membership = view.membership;
-        let Some(new_voters) = self.renewed_voters(view) else {
-            return;
-        };
-        let Some(scope) = self.own_scope(membership) else {
-            return;
-        };
-        let Some(renewal) = &mut self.renewal else {
-            return;
-        };
-        let Some((_, consensus)) = &mut self.current else {
-            return;
-        };
-
-        let old_voters = consensus.list().voters.clone();
-        let old_index = consensus.list().index;
-        let renewal_view = RenewalView {
-            membership,
-            hosts: &self.hosts,
-            scope,
-            new_voters,
-        };
-        let messages = renewal.handle_inventory(inventory, consensus, renewal_view, now);
-
-        let list = consensus.list().clone();
-        if list.index != old_index {
-            self.carry_seats_over(0, view);
-        }
-        if list.voters != old_voters {
-            tracing::warn!("most voters are terminated, so the remaining hosts start a new list");
-            self.on_new_list(membership);
-        }
-        self.hold(messages);
-    }
-
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         let renewal = self.renewal.as_ref().map(Renewal::poll_timeout);
         let deadlines = [
@@ -679,80 +409,6 @@ impl Succession {
         self.poll_timeout().is_none() && self.deferred.is_none() && self.intent.request.is_none()
     }
 
-    /// Returns the record to store, if it differs from the stored one.
-    pub(crate) fn poll_save(&self) -> Option<SuccessionRecord> {
-        let list = self.unsaved_list();
-        if list.is_none() && self.hosts == self.stored.hosts {
-            return None;
-        }
-        Some(SuccessionRecord {
-            list: list.or_else(|| self.stored.list.clone()),
-            hosts: self.hosts.clone(),
-        })
-    }
-
-    fn unsaved_list(&self) -> Option<ListRecord> {
-        let (cluster_id, consensus) = self.current.as_ref()?;
-        let state = consensus.state();
-
-        // The initial state need not be stored, because it follows from the cluster's initial members. In a conflict,
-        // however, only the record says which cluster has ended with the stored hosts.
-        let may_end_with_hosts = self.intent.participation.votes() && !self.hosts.is_empty();
-        let is_initial = state.list.index == 0
-            && state.promised.is_none()
-            && !may_end_with_hosts
-            && self.presented.is_none()
-            && self
-                .stored_record(*cluster_id)
-                .is_none_or(|record| record.presented.is_none());
-        let is_stored = self
-            .stored_record(*cluster_id)
-            .is_some_and(|record| record.state == *state && record.presented == self.presented);
-        if is_initial || is_stored {
-            return None;
-        }
-        Some(ListRecord {
-            node: self.me,
-            cluster_id: *cluster_id,
-            state: state.clone(),
-            presented: self.presented,
-        })
-    }
-
-    pub(crate) fn saved(&mut self, record: SuccessionRecord, now: Instant) {
-        self.stored = record;
-        self.schedule.record_saved(now);
-    }
-
-    /// Returns the next encoded message for another node. No vote is sent while the state is not stored.
-    pub(crate) fn poll_message(&mut self) -> Option<(NodeId, Vec<u8>)> {
-        let (to, envelope) = self.unheld.pop().or_else(|| self.release_message())?;
-        let bytes = minicbor::to_vec(envelope);
-        Some((to, bytes.expect("writing to a vector cannot fail")))
-    }
-
-    fn release_message(&mut self) -> Option<(NodeId, Envelope)> {
-        let (cluster_id, consensus) = self.current.as_ref()?;
-        let position = self.next_releasable(|to| to != self.me)?;
-
-        let (to, message) = self.held.remove(position);
-        let seats = consensus
-            .seats()
-            .filter(|seats| seats.describes(&message.list));
-        Some((
-            to,
-            Envelope::Succession(*cluster_id, message, seats.cloned()),
-        ))
-    }
-
-    /// Returns the position of the first message to such a recipient that need not wait for the disk.
-    fn next_releasable(&self, is_recipient: impl Fn(NodeId) -> bool) -> Option<usize> {
-        let is_stored = self.poll_save().is_none();
-        self.held.iter().position(|(to, message)| {
-            is_recipient(*to) && (is_stored || !message.body.needs_stored_state())
-        })
-    }
-
     fn consensus(&self) -> Option<&Consensus> {
         self.current.as_ref().map(|(_, consensus)| consensus)
     }
@@ -761,12 +417,6 @@ impl Succession {
     pub(crate) fn is_undecided(&self) -> bool {
         self.consensus()
             .is_some_and(|consensus| consensus.state().promised.is_some())
-    }
-
-    fn stored_record(&self, cluster_id: ClusterId) -> Option<&ListRecord> {
-        let record = self.stored.list.as_ref()?;
-        let applies = record.node == self.me && record.cluster_id == cluster_id;
-        applies.then_some(record)
     }
 
     /// Makes `cluster` the one whose voters are agreed on. If it differs from the current one, as after `bootstrap
@@ -859,21 +509,6 @@ impl Succession {
         }
     }
 
-    /// Returns true if `message` begins a ballot that builds on `seats`, and this node's are better derived.
-    fn has_better_seats_for(&self, message: &Message, seats: Option<&Seats>) -> bool {
-        let own = self.consensus().and_then(Consensus::seats);
-        let is_better = own.zip(seats).is_some_and(|(own, theirs)| {
-            own.index == theirs.index && own.without_contents() < theirs.without_contents()
-        });
-        is_better && matches!(message.body, Body::Prepare(_))
-    }
-
-    fn send_list(&mut self, to: NodeId) {
-        if let Some(consensus) = self.consensus() {
-            self.hold(consensus.reply(to, Body::Learn));
-        }
-    }
-
     pub(crate) fn is_voter(&self) -> bool {
         self.consensus()
             .is_some_and(|consensus| consensus.list().voters.contains(&self.me))
@@ -881,62 +516,6 @@ impl Succession {
 
     fn may_vote(&self, view: &SuccessionView<'_>) -> bool {
         self.intent.participation.votes() && view.may_change
-    }
-
-    /// Adopts `list` if it is later than this node's, and `from`, which reports that it has been chosen, can be
-    /// trusted. With a gossip key, every member is trusted. Without one, any host can join and make that claim, so it
-    /// is believed only if `from` is a voter, if this node has voted for that list, if no majority of the voters is alive
-    /// to ask, or if the list has been restarted by hosts that the providers list. The same goes for `seats`.
-    fn learn(
-        &mut self,
-        from: NodeId,
-        list: &VoterList,
-        seats: Option<Seats>,
-        view: &SuccessionView<'_>,
-    ) {
-        let Some(state) = self.consensus().map(Consensus::state) else {
-            return;
-        };
-        let is_later = list.outranks(&state.list);
-        if !is_later && *list != state.list {
-            return;
-        }
-
-        let is_own_vote = is_later
-            && list.index - 1 == state.list.index
-            && state
-                .accepted
-                .as_ref()
-                .is_some_and(|vote| vote.voters == list.voters);
-        let is_live = |id: &NodeId| {
-            view.membership
-                .members
-                .get(id)
-                .is_some_and(|it| it.status.is_active())
-        };
-        let is_trusted = view.has_key
-            || state.list.voters.contains(&from)
-            || is_own_vote
-            || (is_later && !state.list.has_majority(is_live))
-            || (list.is_restarted() && is_announced_by_listed_majority(list, view));
-        let Some((_, consensus)) = &mut self.current else {
-            return;
-        };
-        if !is_trusted {
-            return;
-        }
-
-        let has_new_voters = list.voters != consensus.list().voters;
-        consensus.learn(list);
-        if let Some(seats) = seats {
-            consensus.learn_seats(seats);
-        }
-
-        if has_new_voters {
-            self.on_new_list(view.membership);
-        } else if is_later {
-            self.schedule.cancel();
-        }
     }
 
     fn on_new_list(&mut self, membership: &Membership) {
@@ -954,84 +533,6 @@ impl Succession {
                 "the agents have agreed on a new list of voters"
             );
         }
-    }
-
-    /// Passes the message to the consensus if this node may vote, and queues the replies.
-    fn process(&mut self, from: NodeId, message: Message, view: &SuccessionView<'_>, now: Instant) {
-        // A `Learn` message carries nothing but the list.
-        if !self.may_vote(view) || message.body == Body::Learn {
-            return;
-        }
-
-        let Some(policy) = self.policy(view) else {
-            return;
-        };
-        let list = policy.list.clone();
-        if let Body::Prepare(vote) = &message.body
-            && message.list == list
-            && !(policy.agrees(from, &vote.voters, now)
-                && self.agrees_to_seats(from, vote, view, now))
-        {
-            self.deferred = Some((from, message));
-            return;
-        }
-        // A ballot that advances is neither started again nor outbid, however slow the voters' disks are.
-        let is_progress = matches!(
-            message.body,
-            Body::Promise(..) | Body::Accept(_) | Body::Accepted(_)
-        );
-        if is_progress && message.list == list {
-            self.schedule.record_progress(now);
-        }
-        if matches!(message.body, Body::RollCall(_)) && view.has_had_server {
-            return;
-        }
-
-        let Some((_, consensus)) = &mut self.current else {
-            return;
-        };
-        // A change to which this node does not consent has been deferred above. An acceptance that completes a majority
-        // makes the consensus adopt the new list.
-        let replies = consensus.handle(from, message, |_next| true);
-
-        if consensus.list().voters != list.voters {
-            self.on_new_list(view.membership);
-        } else if consensus.list().index != list.index {
-            self.schedule.cancel();
-        }
-        self.derive_missing_seats(view);
-        self.hold(replies);
-    }
-
-    /// A stored vote may have no seats, and a later ballot may have to propose it again.
-    fn agrees_to_seats(
-        &self,
-        proposer: NodeId,
-        vote: &Vote,
-        view: &SuccessionView<'_>,
-        now: Instant,
-    ) -> bool {
-        match (&vote.seats, self.seating(view)) {
-            (Some(seats), Some(seating)) => seating.agrees(proposer, &vote.voters, seats, now),
-            (None, _) | (_, None) => true,
-        }
-    }
-
-    fn hold(&mut self, messages: Outgoing) {
-        self.held.extend(messages);
-        self.held.truncate(MAX_HELD_MESSAGES);
-    }
-
-    /// Handles the messages from this node to itself. Its votes too wait until the state is stored.
-    fn deliver_own_messages(&mut self, view: &SuccessionView<'_>, now: Instant) {
-        while let Some(position) = self.next_releasable(|to| to == self.me) {
-            let (_, message) = self.held.remove(position);
-            self.process(self.me, message, view, now);
-        }
-    }
-
-    fn own_scope<'a>(&self, membership: &'a Membership) -> Option<&'a str> {
-        ReservedTag::Scope.of(&membership.members.get(&self.me)?.tags)
     }
 
     pub(crate) fn hosts(&self) -> &VoterHosts {
@@ -1086,62 +587,6 @@ impl Succession {
             && !self.hosts.is_empty()
             && self.own_scope(view.membership).is_none();
         is_waiting.then_some(end)
-    }
-
-    fn inquire_if_due(&mut self, view: &SuccessionView<'_>, now: Instant) {
-        if !self.has_untraceable_voter(view) {
-            self.inquiry = Inquiry::default();
-            return;
-        }
-        if let Some(member) = self.inquiry.poll_member(self.me, view.membership, now) {
-            self.unheld
-                .push((member, Envelope::Inquiry(view.cluster.id)));
-        }
-    }
-
-    /// Returns true if this node could act on the termination of a missing voter, but does not know its host.
-    fn has_untraceable_voter(&self, view: &SuccessionView<'_>) -> bool {
-        let members = &view.membership.members;
-        let Some(own) = members.get(&self.me).and_then(Host::of) else {
-            return false;
-        };
-        let may_act = self.intent.participation == Participation::Driver
-            || (own.scope.is_some() && self.may_vote(view));
-
-        let is_untraceable = |voter: &NodeId| {
-            let is_live = members.get(voter).is_some_and(|it| it.status.is_active());
-            !is_live && self.hosts.instance_of(voter).is_none()
-        };
-        may_act && self.present_voters(view).iter().any(is_untraceable)
-    }
-
-    fn answer_inquiry(&mut self, from: NodeId, cluster_id: ClusterId) {
-        // An adopted cluster has no list of the agents, and the empty one outranks none.
-        let consensus = self.consensus();
-        let list = consensus.map(|it| it.list().clone()).unwrap_or_default();
-        let seats = consensus.and_then(Consensus::seats).cloned();
-
-        let answer = Envelope::Hosts(cluster_id, list, self.hosts.clone(), seats);
-        self.unheld.push((from, answer));
-    }
-
-    /// Returns the voters of a new list, if this node should try to start one.
-    fn renewed_voters(&self, view: &SuccessionView<'_>) -> Option<Voters> {
-        if !self.intent.is_eager() || view.has_had_server || !self.may_vote(view) {
-            return None;
-        }
-        self.policy(view)?.renewed_by(self.me)
-    }
-
-    fn update_renewal(&mut self, view: &SuccessionView<'_>, now: Instant) {
-        if self.renewed_voters(view).is_none() {
-            self.renewal = None;
-            return;
-        }
-        if let Some((_, consensus)) = &self.current {
-            let renewal = self.renewal.get_or_insert_with(|| Renewal::new(now));
-            renewal.update(consensus, &self.hosts, &mut self.rng, now);
-        }
     }
 
     /// Schedules a ballot if this node wants a change, and starts it once it is due.
@@ -1200,14 +645,4 @@ impl Succession {
             turn,
         })
     }
-}
-
-/// Returns true if most voters of `list` announce it, and are alive at addresses that the providers list.
-fn is_announced_by_listed_majority(list: &VoterList, view: &SuccessionView<'_>) -> bool {
-    let confirms = |member: &Member| {
-        member.status.is_active()
-            && view.discovery.seeds().contains_key(&member.addr)
-            && announcement::list_of(member, view.cluster.id).as_ref() == Some(list)
-    };
-    list.has_majority(|id| view.membership.members.get(id).is_some_and(confirms))
 }

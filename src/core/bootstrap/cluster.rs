@@ -11,8 +11,12 @@ use minicbor::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
 use super::cbor;
-use crate::node::{ClusterName, Endpoints, NodeId, NodeName};
-use initial_config::{ClusterId, Founder, InitialConfig};
+use crate::{
+    cluster_id::ClusterId,
+    membership::{Member, Membership},
+    node::{ClusterName, Endpoints, NodeId, NodeName},
+};
+use initial_config::{Founder, InitialConfig};
 use server_id::ServerId;
 
 /// The known state of a cluster, derived from its initial configuration and the voter lists that its servers have
@@ -169,6 +173,21 @@ impl Cluster {
 
 /// The only kind of server whose data names its cluster and its members, and that can start from the data alone.
 const SELF_DESCRIBING_KIND: &str = "etcd";
+
+impl Membership {
+    /// Returns a voter's agent. If the voter is known only by an endpoint, an active member comes first.
+    pub fn agent_of(&self, voter: &Voter) -> Option<&Member> {
+        if let Some(id) = voter.id {
+            return self.members.get(&id);
+        }
+        let agents = self
+            .members
+            .values()
+            .filter(|member| voter.is(member.id, &member.endpoints));
+        // `false` sorts first, so this is the first active agent if there is one.
+        agents.min_by_key(|member| !member.status.is_active())
+    }
+}
 
 impl ClusterId {
     /// Derives the id under which agents adopt the cluster whose data the server `server_id` holds. Returns `None` if

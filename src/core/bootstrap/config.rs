@@ -2,11 +2,11 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use super::{
-    cluster::{founder_expectation::FounderExpectation, initial_config::ClusterId},
-    replicated::state::DirectiveScope,
+use super::{cluster::founder_expectation::FounderExpectation, replicated::state::DirectiveScope};
+use crate::{
+    cluster_id::ClusterId,
+    node::{ClusterName, Endpoints, NodeName, Role},
 };
-use crate::node::{ClusterName, Endpoints, NodeName, Role};
 
 /// The bootstrap configuration of one agent.
 #[derive(Debug, Clone)]

@@ -19,13 +19,14 @@ use std::{
 
 use self::superseded::CurrentCluster;
 use super::{
-    decision::{inputs::DecisionInputs, successors::Successors},
+    inputs::DecisionInputs,
     replicated::{
         checkpoint::Checkpoint,
         signed_server_report::ListVersion,
         state::{DirectiveScope, EntryId, ReplicatedState},
     },
     storage::record::BootstrapRecord,
+    successors::Successors,
 };
 use crate::node::NodeId;
 

@@ -15,7 +15,7 @@ use super::{
         certificate::{Acceptance, Certificate},
         electorate::Electorate,
     },
-    peer_view::{Attestation, Contact, PeerViewEntry},
+    peer_view::{Contact, PeerViewEntry},
     replicated::{
         active_clusters::ActiveClusters,
         authoritative_reports::ReportAuthority,
@@ -23,10 +23,11 @@ use super::{
     },
     storage::record::BootstrapRecord,
 };
-use crate::start::fixture::Agent;
 use crate::{
+    membership::Attestation,
     node::{ClusterName, NodeId, Role},
     signing::{self, NodeKey, Signed, Statement},
+    start::fixture::Agent,
 };
 
 /// Returns a test server's key. A higher server number gives a greater node id.

@@ -6,10 +6,10 @@
 //! repetition, and the outdated list would stay in use.
 
 use super::{
-    cluster::initial_config::ClusterId, decision::inputs::DecisionInputs,
-    replicated::signed_server_report::GroupReport, storage::record::BootstrapRecord,
+    inputs::DecisionInputs, replicated::signed_server_report::GroupReport,
+    storage::record::BootstrapRecord,
 };
-use crate::node::NodeId;
+use crate::{cluster_id::ClusterId, node::NodeId};
 
 /// Returns the agents' voter list if this agent is one that may correct it. `leader` is the agent of the local server's
 /// leader.

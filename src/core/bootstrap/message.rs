@@ -11,12 +11,13 @@ use super::{
     cbor,
     cluster::{
         founder_expectation::FounderExpectation,
-        initial_config::{ClusterId, Founder, InitialConfig},
+        initial_config::{Founder, InitialConfig},
     },
     paxos::{ballot::Ballot, certificate::Acceptance, electorate::Electorate},
     replicated::state::ReplicatedState,
 };
 use crate::{
+    cluster_id::ClusterId,
     node::{ClusterName, NodeId},
     signing::Signed,
 };

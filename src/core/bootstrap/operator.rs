@@ -2,6 +2,7 @@
 //! commands.
 
 pub(crate) mod author;
+mod commands;
 pub(crate) mod departed_node_checks;
 pub(crate) mod directive;
 pub(crate) mod forget_directive;
@@ -14,7 +15,7 @@ use std::collections::BTreeSet;
 use super::{
     cluster::{
         founder_expectation::FounderExpectation,
-        initial_config::{ClusterId, Founder, InitialConfig, Override},
+        initial_config::{Founder, InitialConfig, Override},
     },
     paxos::{
         ballot::Ballot,
@@ -23,7 +24,10 @@ use super::{
     replicated::{active_clusters::ActiveClusters, state::MAX_INITIAL_CONFIGS},
     storage::record::BootstrapRecord,
 };
-use crate::node::{ClusterName, NodeId};
+use crate::{
+    cluster_id::ClusterId,
+    node::{ClusterName, NodeId},
+};
 use author::Author;
 use directive::GoneTarget;
 use override_reply::OverrideReply;

@@ -8,11 +8,15 @@ use std::{
 };
 
 use super::{
-    cluster::initial_config::{ClusterId, Founder},
+    cluster::initial_config::Founder,
     operator::{directive::DirectiveEffects, forget_directive::NodeTombstone},
     paxos::electorate::Electorate,
 };
-use crate::node::{NodeId, Role};
+use crate::{
+    cluster_id::ClusterId,
+    membership::Attestation,
+    node::{NodeId, Role},
+};
 
 /// A snapshot of the peers and seed addresses known to gossip and the discovery providers. It replaces the previous
 /// snapshot.
@@ -209,17 +213,6 @@ pub enum Contact {
     Reported,
     /// The node was recently heard from directly.
     Direct,
-}
-
-/// A server's statement on whether it has data, as published in gossip.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Attestation {
-    /// The server has not yet told its agent whether it has data.
-    Silent,
-    /// The server has no data.
-    Empty,
-    /// The server has data.
-    HoldsData,
 }
 
 impl PeerViewEntry {

@@ -3,12 +3,11 @@
 
 use std::fmt;
 
-use super::cluster::{
-    Cluster, Voter, VoterName,
-    initial_config::{ClusterId, Founder},
-    server_id::ServerId,
+use super::cluster::{Cluster, Voter, VoterName, initial_config::Founder, server_id::ServerId};
+use crate::{
+    cluster_id::ClusterId,
+    node::{EndpointName, NodeId},
 };
-use crate::node::{EndpointName, NodeId};
 
 /// What the local server tells its agent about itself: its id, whether it has data, and which cluster that data belongs
 /// to.

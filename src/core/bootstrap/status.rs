@@ -3,15 +3,15 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
-    cluster::initial_config::ClusterId,
     cluster::{Cluster, Voter, server_id::ServerId},
-    decision::{instruction::Decision, reason::Reason},
+    decision::Decision,
     operator::{directive::DirectiveSummary, override_proposal::OverrideProposal},
     paxos::certificate::Certificate,
+    reason::Reason,
     replicated::signed_server_report::ServerDataClaim,
     server_report::ServerReport,
 };
-use crate::node::NodeId;
+use crate::{cluster_id::ClusterId, node::NodeId};
 
 /// A snapshot of the bootstrap state: the decision, the cluster and related details.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -27,8 +27,7 @@ use super::{
     fixture::{acceptance, certify, electorate_of, founder, id, key, name, peer_entry, signed},
     *,
 };
-use crate::start::fixture::Agent;
-use crate::{node::Role, signing::Signed};
+use crate::{node::Role, signing::Signed, start::fixture::Agent};
 
 const SECOND: Duration = Duration::from_secs(1);
 

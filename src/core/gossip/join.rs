@@ -36,11 +36,9 @@ use super::{
     timer_queue::{TimerDelay, TimerEvent},
 };
 use crate::{
-    bootstrap::{
-        ClusterId,
-        incompatible_peers::{PeerProtocolMismatch, ProtocolCheckResults},
-    },
+    cluster_id::ClusterId,
     node::{NodeId, Role},
+    protocol_checks::{PeerProtocolMismatch, ProtocolCheckResults},
 };
 
 /// Number of seeds that a joining node tries to reach. Each costs a connection, but too few would be a single point of

@@ -7,7 +7,7 @@ use super::{
     inter_component_action::Dissemination,
     tests::{exchange_all, machine, start},
 };
-use crate::bootstrap::incompatible_peers::PeerProtocolMismatch::{self, Newer, Older};
+use crate::protocol_checks::PeerProtocolMismatch::{self, Newer, Older};
 
 fn agent_of(version: &'static str, now: Instant) -> Gossip {
     let mut agent = machine(2, now);

@@ -7,7 +7,7 @@ use crate::{
         Attestation, Bootstrap, Decision, Reason, Server, ServerJoinMethod, ServerReport,
         is_further,
     },
-    membership::held_back::HeldBack,
+    held_back::HeldBack,
 };
 
 /// How long the local server counts as running after a heartbeat: three times the documented heartbeat interval of ten

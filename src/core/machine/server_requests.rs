@@ -123,4 +123,25 @@ impl Machine {
         let decision = self.decide(now);
         self.bootstrap().established_by(report, by, &decision, now)
     }
+
+    /// Stops advertising the local server as either up or down, because the driver cannot determine its state.
+    pub fn server_is_unknown(&mut self, now: Instant) {
+        if self.server.is_up(now).is_some() {
+            self.refresh_tracker.mark_outdated();
+        }
+        self.server.mark_unknown();
+    }
+
+    /// Records whether the local server responded to its driver. One that does counts as up even if it was told to wait.
+    pub fn server_was_polled(&mut self, has_answered: bool) {
+        self.refresh_tracker.mark_outdated();
+        self.server.record_poll(has_answered);
+    }
+
+    /// Gives the local data its voter's place, on an operator's word that its former host no longer runs it. Returns
+    /// false unless the data waits for that.
+    pub fn declare_data_moved(&mut self, now: Instant) -> bool {
+        let (bootstrap, successors) = self.parts();
+        bootstrap.declare_data_moved(successors, now)
+    }
 }

@@ -5,47 +5,24 @@ use std::{collections::BTreeSet, sync::Arc, time::Instant};
 use super::{
     Machine,
     change_urgency::{Evaluation, Urgency},
-    follower_summary::FollowerSummary,
     former_host,
     peer_view::{contact, may_vote},
     rpc_dispatch,
     voter_succession::surroundings,
-    zone_of,
 };
 use crate::{
-    bootstrap::{Certificate, Contact, FounderExpectation, SeedCoverage, SeedView, Status},
-    escape::shown,
-    gossip::{self, MetadataTooLarge},
-    membership::{
-        BootstrapSummary, Member, MemberStatus, Metadata, ReservedTag, datacenter,
-        held_back::HeldBack,
-    },
+    bootstrap::{Certificate, Contact, SeedCoverage, SeedView, Status},
+    membership::{Member, MemberStatus, datacenter},
     membership_rpc::AgentStatusReport,
-    node::{Endpoints, NodeId, Role, Tags},
+    node::{NodeId, Role},
     quorum::Quorum,
     roster::Roster,
-    seats::{Inventory, RenewalRefused, SuccessionMessage},
-    start::StartGate as _,
 };
 
 /// Maximum number of servers that an agent pings at once because it must be in direct contact with them to bootstrap.
 const MAX_CONTACTED_SERVERS: usize = 16;
 
 impl Machine {
-    /// Stops advertising the local server as either up or down, because the driver cannot determine its state.
-    pub fn server_is_unknown(&mut self, now: Instant) {
-        if self.server.is_up(now).is_some() {
-            self.refresh_tracker.mark_outdated();
-        }
-        self.server.mark_unknown();
-    }
-
-    /// Records whether the local server responded to its driver. One that does counts as up even if it was told to wait.
-    pub fn server_was_polled(&mut self, has_answered: bool) {
-        self.refresh_tracker.mark_outdated();
-        self.server.record_poll(has_answered);
-    }
-
     /// Makes bootstrap evaluate the members and seeds. Also starts checking whether unresponsive seeds run an agent
     /// with an incompatible protocol version, which bootstrap must rule out before it votes.
     pub(super) fn update_peer_view(&mut self, now: Instant) {
@@ -144,161 +121,6 @@ impl Machine {
         }
     }
 
-    /// Publishes this node's bootstrap summary in its gossip metadata, if it has changed.
-    pub(super) fn publish_bootstrap_summary(&mut self, now: Instant) {
-        let cluster = self.bootstrap.cluster();
-        let cluster = cluster.filter(|_cluster| !self.withholds_cluster());
-        let expectation = self.bootstrap.config().terms.as_ref();
-        let mut summary = BootstrapSummary {
-            cluster_id: cluster.map(|cluster| cluster.id),
-            config_index: cluster.map_or(0, |cluster| cluster.config_index),
-            established: cluster.is_some_and(|cluster| cluster.established),
-            attestation: self.bootstrap.attestation(),
-            server_up: self.server.is_up(now),
-            named: expectation.and_then(FounderExpectation::named_digest),
-            replicated_state: self.bootstrap.replicated_state(),
-            may_vote: self.bootstrap.may_vote(),
-            has_voted: self.bootstrap.has_voted(),
-        };
-
-        let own = self.gossip.own_metadata();
-        // A follower withholds its changes, because every member would have to verify and forward each one.
-        if self
-            .bootstrap
-            .is_follower(self.voters.roster.successors.as_ref())
-        {
-            let me = (self.gossip.me().id, own.role);
-            summary =
-                self.follower_summary
-                    .select(me, (summary, own.bootstrap), &self.membership, now);
-        } else {
-            self.follower_summary = FollowerSummary::default();
-        }
-
-        if own.bootstrap != summary {
-            let metadata = Metadata {
-                bootstrap: summary,
-                ..own.clone()
-            };
-            self.publish_metadata(metadata, now);
-        }
-    }
-
-    /// Replaces the endpoints and tags that this node advertises. The tags that the agent has set itself are kept.
-    ///
-    /// # Errors
-    /// Fails, changing nothing, if the metadata would be too large to gossip.
-    pub fn announce(
-        &mut self,
-        endpoints: Endpoints,
-        tags: Tags,
-        now: Instant,
-    ) -> Result<(), MetadataTooLarge> {
-        let own = self.gossip.own_metadata();
-        let metadata = Metadata {
-            endpoints,
-            tags,
-            ..own.clone()
-        };
-        gossip::encode(&metadata)?;
-
-        self.tags.configured.clone_from(&metadata.tags);
-        self.publish_metadata(metadata, now);
-        Ok(())
-    }
-
-    /// Sets this node's `zone` tag to the zone reported by a discovery provider, unless the tag is already set.
-    pub fn note_zone(&mut self, zone: &str, now: Instant) {
-        if self.tags.zone.is_none() {
-            self.tags.zone = Some(shown(zone).into_owned());
-            self.publish_tags(now);
-        }
-    }
-
-    /// Replaces the tags that are copied from this node's cloud instance.
-    pub fn set_cloud_tags(&mut self, tags: &Tags, now: Instant) {
-        if self.tags.cloud != *tags {
-            self.tags.cloud.clone_from(tags);
-            self.publish_tags(now);
-        }
-    }
-
-    /// Sets or removes a reserved tag. Characters that peers would reject are escaped.
-    pub fn set_tag(&mut self, tag: ReservedTag, value: Option<&str>, now: Instant) {
-        self.set_tags([(tag, value)], now);
-    }
-
-    /// Sets or removes several reserved tags in one version of this node's record, which every member has to verify.
-    pub fn set_tags<'a>(
-        &mut self,
-        tags: impl IntoIterator<Item = (ReservedTag, Option<&'a str>)>,
-        now: Instant,
-    ) {
-        let mut has_changed = false;
-        for (tag, value) in tags {
-            let value = value.map(|value| shown(value).into_owned());
-            let previous = self.tags.reserved.insert(tag, value.clone());
-            has_changed |= previous != Some(value);
-        }
-
-        if has_changed {
-            self.publish_tags(now);
-        }
-    }
-
-    /// Like [`Self::set_tags`], for tags that are derived in every refresh. Unchanged ones cost no allocation.
-    pub(super) fn set_tags_if_changed<const N: usize>(
-        &mut self,
-        tags: [(ReservedTag, Option<&str>); N],
-        now: Instant,
-    ) {
-        let published = &self.gossip.own_metadata().tags;
-        if tags.iter().any(|(tag, value)| tag.of(published) != *value) {
-            self.set_tags(tags, now);
-        }
-    }
-
-    pub(super) fn publish_tags(&mut self, now: Instant) {
-        self.publish_metadata(self.gossip.own_metadata().clone(), now);
-    }
-
-    /// Publishes `metadata` with the merged tags. While it is too large, tags are left out, the longest value first.
-    /// The zone and the agent's own reserved tags are essential, and go last.
-    ///
-    /// Bootstrap is told if the endpoints or the zone have changed. If the metadata is too large even without any tag,
-    /// nothing is published.
-    pub(super) fn publish_metadata(&mut self, mut metadata: Metadata, now: Instant) {
-        let before = self.gossip.own_metadata().clone();
-        metadata.tags = self.tags.merged();
-
-        while metadata != before {
-            let Err(error) = self.gossip.set_metadata(metadata.clone(), now) else {
-                break;
-            };
-
-            // The metadata is too large, so the tag with the longest value is dropped. The first part of the key ranks
-            // every other tag above the essential ones, which are therefore dropped only when no other is left.
-            let tags = metadata.tags.iter();
-            let largest =
-                tags.max_by_key(|(key, value)| (!ReservedTag::is_essential(key), value.len()));
-            let Some(key) = largest.map(|(key, _)| key.clone()) else {
-                return;
-            };
-            tracing::warn!(
-                tag = %key, %error,
-                "a tag is not published, to leave room for the agent's own"
-            );
-            metadata.tags.remove(&key);
-        }
-
-        let zone = zone_of(&metadata.tags);
-        if metadata.endpoints != before.endpoints || zone != zone_of(&before.tags) {
-            self.bootstrap().announce(metadata.endpoints, zone);
-        } else if metadata.tags != before.tags {
-            self.refresh_tracker.mark_outdated();
-        }
-    }
-
     /// Returns what this agent tells other agents that ask for its status, such as the state of its local server.
     pub fn account(&self, now: Instant) -> AgentStatusReport {
         rpc_dispatch::own_status_report(&self.bootstrap, &self.start.decision, &self.server, now)
@@ -312,134 +134,6 @@ impl Machine {
                 self.gossip.refresh_contact(member);
             }
         }
-    }
-
-    /// Passes a peer's message to the succession of voters. The message is dropped if no cluster is known.
-    pub(super) fn handle_succession_message(
-        &mut self,
-        from: NodeId,
-        message: SuccessionMessage,
-        now: Instant,
-    ) {
-        if let Some(view) = surroundings!(self).view(&self.voters.succession) {
-            self.voters
-                .succession
-                .handle_message(from, message, &view, now);
-            self.refresh_tracker.mark_outdated();
-        }
-    }
-
-    /// Returns true if this node has a vote that a waiting host can take. After [`Self::begin_handover`], the leave should
-    /// wait for as long as this holds, up to [`crate::seats::HANDOVER_TIMEOUT`].
-    pub fn can_hand_over(&self) -> bool {
-        let view = surroundings!(self).view(&self.voters.succession);
-        view.is_some_and(|view| self.voters.succession.can_hand_over(&view))
-    }
-
-    /// Gives the seats of a lost majority to the waiting hosts, on an operator's word that it is permanently gone.
-    /// Returns false, and changes nothing, if most voters are alive.
-    ///
-    /// # Errors
-    /// Fails unless the agents keep the voters of a cluster, this agent can use its state, and some host can vote.
-    pub fn renew_voters(&mut self, now: Instant) -> Result<bool, RenewalRefused> {
-        let silent = self.silent_members(self.gossip.is_stale(now), now);
-        let view = surroundings!(self).view(&self.voters.succession);
-        let view = view.ok_or(RenewalRefused::NoCluster)?;
-
-        self.refresh_tracker.mark_outdated();
-        self.voters.succession.restart_list(&silent, &view, now)
-    }
-
-    /// Returns why [`Self::renew_voters`] would fail now. It is `None` while there is nothing to renew.
-    pub fn renewal_refusal(&self, now: Instant) -> Option<RenewalRefused> {
-        if self.quorum().has_quorum() {
-            return None;
-        }
-
-        let view = surroundings!(self).view(&self.voters.succession)?;
-        let silent = self.silent_members(self.gossip.is_stale(now), now);
-        self.voters
-            .succession
-            .plan_restart(&silent, &view, now)
-            .err()
-    }
-
-    /// Handles the answer to [`Self::inventory_request`]. One to an earlier request is ignored.
-    pub fn handle_inventory(&mut self, inventory: &Inventory, now: Instant) {
-        let awaited = self.inventory_request().map(|request| request.number);
-        if awaited != Some(inventory.number) {
-            return;
-        }
-
-        let builder = self.peer_view_builder();
-        let with_agents = inventory.without_minority(|addr| builder.lacks_agent(addr, now));
-        match surroundings!(self).view(&self.voters.succession) {
-            Some(view) => self
-                .voters
-                .succession
-                .handle_inventory(&with_agents, &view, now),
-            None => self
-                .voters
-                .succession
-                .handle_inventory_in_conflict(inventory, &self.membership),
-        }
-        self.refresh_tracker.mark_outdated();
-    }
-
-    /// Handles the failure of the [`Self::inventory_request`] with this `number`.
-    pub fn handle_inventory_failure(&mut self, number: u64, now: Instant) {
-        let awaited = self.inventory_request().map(|request| request.number);
-        if awaited == Some(number) {
-            self.voters.succession.handle_inventory_failure(now);
-            self.refresh_tracker.mark_outdated();
-        }
-    }
-
-    /// Drops the clusters without a server that have ended with their last host, before they can cause a conflict.
-    pub(super) fn discard_abandoned_clusters(&mut self, now: Instant) {
-        let rivals = self.bootstrap.serverless_rivals();
-        for id in self
-            .voters
-            .succession
-            .abandoned_clusters(&rivals, &self.membership, now)
-        {
-            tracing::debug!(cluster = %id, "dropping a cluster that has neither a server nor a voter");
-            self.bootstrap.discard_cluster(id, now);
-        }
-    }
-
-    /// Runs the succession, by which the agents replace voters until a server lists them. Sends its messages, and
-    /// announces its voter list in a reserved tag.
-    pub(super) fn update_succession(&mut self, now: Instant) {
-        let reasons = self.start.decision.reasons();
-        self.voters.succession.intent.is_held_back = HeldBack::of_reasons(reasons).is_some();
-
-        let view = surroundings!(self).view(&self.voters.succession);
-        // This adopts later voter lists that members announce, and starts a ballot if one is due. Without a cluster
-        // there is no view, and it only cancels the scheduled ballot.
-        self.voters.succession.update(view.as_ref(), now);
-
-        let announcement = self.voters.succession.announcement();
-        let seats = self.voters.succession.announced_seats();
-        let notes = view.and_then(|view| self.voters.succession.notes(&view, now));
-        let tags = [
-            (ReservedTag::VoterNotes, notes.as_deref()),
-            (ReservedTag::Succession, announcement.as_deref()),
-            (ReservedTag::Seats, seats.as_deref()),
-            (ReservedTag::Successor, self.voters.succession.readiness()),
-        ];
-        self.set_tags_if_changed(tags, now);
-
-        while let Some((to, message)) = self.voters.succession.poll_message() {
-            self.gossip.send_bootstrap_message(to, message, now);
-        }
-    }
-
-    /// Gives the local data its voter's place, on an operator's word that its former host no longer runs it. Returns
-    /// false unless the data waits for that.
-    pub fn declare_data_moved(&mut self, now: Instant) -> bool {
-        let (bootstrap, successors) = self.parts();
-        bootstrap.declare_data_moved(successors, now)
     }
 
     /// Recomputes the bootstrap status and the quorum for API readers, and tells gossip who the voters are.
@@ -519,7 +213,7 @@ impl Machine {
     /// The candidates are the voters that gossip reports as silent, and the missing voters that are still suspect. If
     /// gossip's view `is_stale`, every member is a candidate. This node, and any member from which a message has
     /// arrived directly within the isolation timeout, is left out.
-    fn silent_members(&self, is_stale: bool, now: Instant) -> BTreeSet<NodeId> {
+    pub(super) fn silent_members(&self, is_stale: bool, now: Instant) -> BTreeSet<NodeId> {
         let members = &self.membership.members;
         let mut silent = BTreeSet::new();
 

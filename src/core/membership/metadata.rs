@@ -4,9 +4,20 @@ use std::num::NonZeroU16;
 
 use super::reserved_tag::ReservedTag;
 use crate::{
-    bootstrap::{Attestation, ClusterId},
+    cluster_id::ClusterId,
     node::{Endpoints, NodeId, NodeName, Role, Tags},
 };
+
+/// A server's statement on whether it has data, as published in gossip.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Attestation {
+    /// The server has not yet told its agent whether it has data.
+    Silent,
+    /// The server has no data.
+    Empty,
+    /// The server has data.
+    HoldsData,
+}
 
 /// The metadata that a node publishes about itself.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::Facts;
+use super::facts::Facts;
 use crate::bootstrap::{
     ClusterId, Conflict, DisplayList, Founders, Reason, UntrustedRecord, override_proposal,
 };

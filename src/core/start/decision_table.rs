@@ -1,6 +1,6 @@
 //! Chooses between `bootstrap`, `resume`, `join`, `wait` and `conflict`, from the saved record and the server's report.
 
-use super::{Facts, group::group_from_data, replaced_founders, reused_endpoint};
+use super::{facts::Facts, group::group_from_data, replaced_founders, reused_endpoint};
 use crate::bootstrap::{
     AdmissionDelay, Cluster, ClusterId, Decision, DisplayList, EmptyServerClass, Group, Reason,
     ServerJoinMethod, moved_data,

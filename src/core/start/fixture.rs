@@ -8,7 +8,7 @@ use std::{
 
 use rand::rngs::StdRng;
 
-use super::{Facts, Start, StartGate};
+use super::{Start, StartGate, facts::Facts};
 use crate::{bootstrap::*, node::NodeId, roster::Roster};
 
 /// A bootstrap state machine that completes each input at once, and decides under a roster that the test sets.

@@ -1,6 +1,6 @@
 //! Describes the cluster and the local server's role in it, for a decision that starts the server.
 
-use super::Facts;
+use super::facts::Facts;
 use crate::bootstrap::{
     ActiveClusters, BootstrapRecord, Cluster, DecisionInputs, Founders, Group, InitialConfig,
     LocalServerRole, Reason, Voter, VoterName, data_identity,

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use super::Facts;
+use super::facts::Facts;
 use crate::{
     bootstrap::{
         BootstrapRecord, Cluster, ClusterId, DecisionInputs, DisplayList, Group, Reason, ServerId,

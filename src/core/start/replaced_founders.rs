@@ -6,7 +6,7 @@
 //! The successors cannot bootstrap without an operator, because a replaced
 //! founder that is out of reach may still do so with the initial configuration.
 
-use super::Facts;
+use super::facts::Facts;
 use crate::{
     bootstrap::{
         Attestation, Cluster, Decision, DecisionInputs, EmptyServerClass, Group, Reason,

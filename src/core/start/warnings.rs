@@ -1,6 +1,6 @@
 //! Collects the warnings that need attention, but do not keep the local server from acting on its decision.
 
-use super::Facts;
+use super::facts::Facts;
 use crate::bootstrap::{
     AdmissionDelay, Bootstrap, Cluster, ClusterId, Decision, DisplayList, Group, Reason,
     UnmatchedVoters, Usage, Voter, WaitCause, reused_endpoint,

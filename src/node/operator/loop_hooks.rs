@@ -3,12 +3,8 @@
 use std::{collections::BTreeSet, sync::Arc, time::Instant};
 
 use chronik_core::{
-    bootstrap::Author,
-    machine::Machine,
-    membership::{ReservedTag, held_back::HeldBack},
-    node::NodeId,
-    view::View,
-    wire::EncryptionStatus,
+    bootstrap::Author, held_back::HeldBack, machine::Machine, membership::ReservedTag,
+    node::NodeId, view::View, wire::EncryptionStatus,
 };
 use chronik_rules::{
     disaster_recovery::direct_launcher,

@@ -4,7 +4,8 @@ use std::{slice, time::Duration};
 
 use chronik_core::{
     bootstrap::{Cluster, Reason},
-    membership::{Member, ReservedTag, held_back::HeldBack},
+    held_back::HeldBack,
+    membership::{Member, ReservedTag},
     problem_code::Code,
     seats::{self, Obstacle, RenewalRefused},
 };

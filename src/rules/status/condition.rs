@@ -1,7 +1,8 @@
 //! Chooses the most serious fault that only this host knows of. Gossip carries it to the others, even without a leader.
 
 use chronik_core::{
-    membership::{Member, ReservedTag, held_back::HeldBack},
+    held_back::HeldBack,
+    membership::{Member, ReservedTag},
     problem_code::Code,
 };
 

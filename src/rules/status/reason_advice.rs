@@ -2,7 +2,8 @@
 
 use chronik_core::{
     bootstrap::{Attestation, DisplayList, Reason, Status},
-    membership::{Membership, held_back::HeldBack, standing},
+    held_back::HeldBack,
+    membership::{Membership, standing},
     node::{NodeId, Role},
     quorum::Quorum,
 };

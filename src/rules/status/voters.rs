@@ -4,7 +4,8 @@ use std::{net::SocketAddr, time::Instant};
 
 use chronik_core::{
     bootstrap::Voter,
-    membership::{Member, MemberStatus, held_back::HeldBack},
+    held_back::HeldBack,
+    membership::{Member, MemberStatus},
     node::{Endpoints, NodeId},
     problem_code::Code,
     quorum::Missing,

@@ -1,13 +1,11 @@
 //! Defines the initial configuration: the agreed set of servers that bootstrap the cluster. Its digest is the cluster
 //! id.
 
-use std::{collections::BTreeSet, fmt, net::SocketAddr, str::FromStr};
+use std::{collections::BTreeSet, net::SocketAddr};
 
 use minicbor::{Decode, Encode};
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use uuid::Uuid;
 
 use super::{
     founder_expectation::{FounderExpectation, MOST_FOUNDERS},
@@ -15,21 +13,9 @@ use super::{
 };
 use crate::{
     bootstrap::{cbor, operator::author::Author, paxos::ballot::Ballot},
-    node::{ClusterName, Endpoints, InvalidName, NodeId, NodeName},
+    cluster_id::ClusterId,
+    node::{ClusterName, Endpoints, NodeId, NodeName},
 };
-
-/// A cluster id, formatted as a UUID. For a cluster that the agents bootstrapped, it is the first 128 bits of the
-/// SHA-256 digest of the initial configuration. For a cluster that existed before its agents, it is the id that its
-/// servers report.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
-#[serde(transparent)]
-pub struct ClusterId(Uuid);
-
-impl From<[u8; 16]> for ClusterId {
-    fn from(bytes: [u8; 16]) -> Self {
-        Self(Uuid::from_bytes(bytes))
-    }
-}
 
 impl ClusterId {
     /// Derives a cluster id for a cluster that was running before its agents were installed, from its name and its
@@ -56,54 +42,6 @@ impl ClusterId {
             hash.update(part);
         }
         id_hash::truncate_digest(hash).into()
-    }
-
-    /// Returns the id as bytes.
-    pub(crate) fn as_bytes(&self) -> &[u8; 16] {
-        self.0.as_bytes()
-    }
-}
-
-impl FromStr for ClusterId {
-    type Err = InvalidName;
-    fn from_str(text: &str) -> Result<Self, InvalidName> {
-        Uuid::parse_str(text).map(Self).map_err(|_| InvalidName {
-            what: "cluster id",
-            value: text.to_owned(),
-            rule: "a UUID as `chronik-agent bootstrap` prints it",
-        })
-    }
-}
-
-impl fmt::Display for ClusterId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.hyphenated().fmt(f)
-    }
-}
-
-impl fmt::Debug for ClusterId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.hyphenated().fmt(f)
-    }
-}
-
-impl<C> Encode<C> for ClusterId {
-    fn encode<W: minicbor::encode::Write>(
-        &self,
-        e: &mut minicbor::Encoder<W>,
-        _: &mut C,
-    ) -> Result<(), minicbor::encode::Error<W::Error>> {
-        e.bytes(self.0.as_bytes())?.ok()
-    }
-}
-
-impl<'b, C> Decode<'b, C> for ClusterId {
-    fn decode(d: &mut minicbor::Decoder<'b>, _: &mut C) -> Result<Self, minicbor::decode::Error> {
-        let bytes: [u8; 16] = d
-            .bytes()?
-            .try_into()
-            .map_err(minicbor::decode::Error::custom)?;
-        Ok(bytes.into())
     }
 }
 
@@ -332,7 +270,7 @@ impl InitialConfig {
                 b"operator"
             });
             for overridden in &operator.overrides {
-                field(overridden.0.as_bytes());
+                field(overridden.as_bytes());
             }
             // Old versions recorded no author, and the ids of their configurations must still match.
             if !self.is_legacy() {

@@ -8,13 +8,15 @@ use std::{
 
 use rand::{SeedableRng as _, rngs::StdRng};
 
-use crate::bootstrap::{
-    Ballot, Body, BootstrapRecord, Certificate, Config, DirectiveScope, EstablishedReport,
-    InitialConfig, Message, PeerView, ReplicatedState, ReplicatedStateResponse, ServerReport,
-    VoterRef, VoterReport,
-    fixture::{certify, config, founder, id, key, name, peer_entry},
+use crate::{
+    bootstrap::{
+        Ballot, Body, BootstrapRecord, Certificate, Config, DirectiveScope, EstablishedReport,
+        InitialConfig, Message, PeerView, ReplicatedState, ReplicatedStateResponse, ServerReport,
+        VoterRef, VoterReport,
+        fixture::{certify, config, founder, id, key, name, peer_entry},
+    },
+    start::fixture::Agent as AgentState,
 };
-use crate::start::fixture::Agent as AgentState;
 
 /// The cluster, whose initial members are hosts 0 to 2.
 pub(crate) static CLUSTER: LazyLock<Certificate> = LazyLock::new(|| {

@@ -2,8 +2,9 @@
 
 use crate::{
     bootstrap::{
-        cluster::{Cluster, initial_config::ClusterId},
-        decision::{expired_history::KnownVoters, inputs::DecisionInputs},
+        cluster::Cluster,
+        inputs::DecisionInputs,
+        local_server::expired_history::KnownVoters,
         paxos::instance::PaxosInstance,
         replicated::{
             checkpoint::Checkpoint,
@@ -11,6 +12,7 @@ use crate::{
         },
         storage::record::BootstrapRecord,
     },
+    cluster_id::ClusterId,
     node::NodeId,
 };
 

@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     bootstrap::{
-        cluster::{Cluster, initial_config::ClusterId},
-        decision::{cluster_selection, inputs::DecisionInputs, successors::Successors},
+        cluster::Cluster,
+        cluster_selection,
+        inputs::DecisionInputs,
         legacy::report_fields::MigrationOrigin,
         replicated::{
             authoritative_reports::AuthoritativeReport,
@@ -13,7 +14,9 @@ use crate::{
             state::ReplicatedState,
         },
         storage::record::BootstrapRecord,
+        successors::Successors,
     },
+    cluster_id::ClusterId,
     node::NodeId,
 };
 

@@ -4,12 +4,13 @@ use std::time::Instant;
 
 use crate::bootstrap::{
     Bootstrap,
-    decision::{
-        cluster_selection::Selection, data_identity, reason::Reason, successors::Successors,
-    },
+    cluster_selection::Selection,
     legacy::id_replacement,
+    local_server::data_identity,
     operator::{departed_node_checks, override_following},
     paxos::{preconditions::BallotPreconditions, proposer::Proposer},
+    reason::Reason,
+    successors::Successors,
 };
 
 impl Bootstrap {

@@ -2,16 +2,17 @@
 
 use std::{collections::BTreeSet, time::Instant};
 
-use crate::bootstrap::{
-    Bootstrap,
-    cluster::initial_config::ClusterId,
-    decision::cluster_selection,
-    operator::{
-        self, DataLoss, OverrideRefused, author::Author, directive::DirectiveAction,
-        override_reply::OverrideReply,
+use crate::{
+    bootstrap::{
+        Bootstrap, cluster_selection,
+        operator::{
+            self, DataLoss, OverrideRefused, author::Author, directive::DirectiveAction,
+            override_reply::OverrideReply,
+        },
     },
+    cluster_id::ClusterId,
+    node::NodeId,
 };
-use crate::node::NodeId;
 
 impl Bootstrap {
     /// Proposes an override: a new cluster with exactly these initial members, which replaces all clusters known to

@@ -2,14 +2,17 @@
 
 use std::{collections::BTreeSet, time::Instant};
 
-use crate::bootstrap::{
-    Bootstrap,
-    cluster::initial_config::ClusterId,
-    decision::{all_founders_empty_check::EmptyDataRequests, inputs::EmptyDataCheckStatus},
-    message::{Body, EmptyDataProbe},
-    storage::start_history::EmptyServerClass,
+use crate::{
+    bootstrap::{
+        Bootstrap,
+        inputs::EmptyDataCheckStatus,
+        local_server::all_founders_empty_check::EmptyDataRequests,
+        message::{Body, EmptyDataProbe},
+        storage::start_history::EmptyServerClass,
+    },
+    cluster_id::ClusterId,
+    node::NodeId,
 };
-use crate::node::NodeId;
 
 impl Bootstrap {
     /// Starts, continues or stops asking the other initial cluster members whether their servers have no data. This is

@@ -2,18 +2,19 @@
 
 use std::{collections::BTreeSet, time::Instant};
 
-use crate::bootstrap::{
-    Bootstrap,
-    cluster::{Voter, initial_config::ClusterId},
-    decision::{
-        instruction::Decision,
-        recovery::{self, CancelRefused, PendingRecovery, RecoveryRequest},
+use crate::{
+    bootstrap::{
+        Bootstrap,
+        cluster::Voter,
+        decision::Decision,
+        local_server::recovery::{self, CancelRefused, PendingRecovery, RecoveryRequest},
+        operator::{author::Author, directive::DirectiveAction},
+        replicated::state::DirectiveScope,
+        server_report::{EstablishedReport, ReportRefused, VoterRef, VoterReport},
     },
-    operator::{author::Author, directive::DirectiveAction},
-    replicated::state::DirectiveScope,
-    server_report::{EstablishedReport, ReportRefused, VoterRef, VoterReport},
+    cluster_id::ClusterId,
+    node::NodeId,
 };
-use crate::node::NodeId;
 
 impl Bootstrap {
     /// Makes the local server the cluster's only voter, on an operator's command to recover from lost quorum. All

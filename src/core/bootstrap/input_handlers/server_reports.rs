@@ -2,29 +2,33 @@
 
 use std::{collections::BTreeSet, time::Instant};
 
-use crate::bootstrap::{
-    Bootstrap,
-    cluster::{Cluster, initial_config::ClusterId, server_id::ServerId},
-    decision::{
-        admission_status::AdmissionStatus,
-        cluster_selection, data_identity,
-        instruction::Decision,
-        reused_endpoint::{endpoints_to_report, known_agents},
-        rollback_guard::Witnesses,
-        snapshot_restore,
+use crate::{
+    bootstrap::{
+        Bootstrap,
+        cluster::{Cluster, server_id::ServerId},
+        cluster_selection,
+        decision::Decision,
+        legacy::id_replacement,
+        list_correction,
+        local_server::{
+            admission_status::AdmissionStatus,
+            data_identity,
+            reused_endpoint::{endpoints_to_report, known_agents},
+            rollback_guard::Witnesses,
+            snapshot_restore,
+        },
+        operator::{author::Author, directive::DirectiveAction},
+        replicated::{
+            active_clusters::ActiveClusters,
+            signed_server_report::{GroupReport, ListIndex},
+        },
+        server_report::{EstablishedReport, ReportRefused, ServerReport},
+        storage::{data_progress, record::BootstrapRecord},
         successors::Successors,
     },
-    legacy::id_replacement,
-    list_correction,
-    operator::{author::Author, directive::DirectiveAction},
-    replicated::{
-        active_clusters::ActiveClusters,
-        signed_server_report::{GroupReport, ListIndex},
-    },
-    server_report::{EstablishedReport, ReportRefused, ServerReport},
-    storage::{data_progress, record::BootstrapRecord},
+    cluster_id::ClusterId,
+    node::NodeId,
 };
-use crate::node::NodeId;
 
 impl Bootstrap {
     /// Records the local server's id and whether it has data. If the agent knows no cluster yet and the server names

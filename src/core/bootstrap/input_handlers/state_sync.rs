@@ -2,21 +2,23 @@
 
 use std::{net::SocketAddr, time::Instant};
 
-use crate::bootstrap::{
-    Bootstrap, Successors,
-    cluster::Cluster,
-    config::{Config, ServerJoinMethod},
-    expiry::peer_history,
-    message::{Body, ReplicatedStateResponse},
-    operator::directive::{DirectiveAction, GoneTarget},
-    replicated::{
-        anti_entropy::{self, StateSyncAction},
-        signed_server_report::GroupReport,
-        state::{EntryId, ReplicatedState},
+use crate::{
+    bootstrap::{
+        Bootstrap, Successors,
+        cluster::Cluster,
+        config::{Config, ServerJoinMethod},
+        expiry::peer_history,
+        message::{Body, ReplicatedStateResponse},
+        operator::directive::{DirectiveAction, GoneTarget},
+        replicated::{
+            anti_entropy::{self, StateSyncAction},
+            signed_server_report::GroupReport,
+            state::{EntryId, ReplicatedState},
+        },
+        timers::{MAX_PEERS_PER_BATCH, SyncRole},
     },
-    timers::{MAX_PEERS_PER_BATCH, SyncRole},
+    node::{Endpoints, NodeId, Role},
 };
-use crate::node::{Endpoints, NodeId, Role};
 
 impl Bootstrap {
     /// Handles an unsolicited push of a peer's replicated state. If it has new entries, requests the state from that

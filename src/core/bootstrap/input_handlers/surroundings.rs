@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
-use crate::bootstrap::{
-    Bootstrap,
-    config::{Config, ServerJoinMethod},
-    incompatible_peers::ProtocolCheckResults,
+use crate::{
+    bootstrap::{
+        Bootstrap,
+        config::{Config, ServerJoinMethod},
+    },
+    node::NodeId,
+    protocol_checks::ProtocolCheckResults,
 };
-use crate::node::NodeId;
 
 impl Bootstrap {
     /// Stores which peers have an incompatible or still unchecked protocol version. This takes effect when the state

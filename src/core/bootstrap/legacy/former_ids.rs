@@ -6,12 +6,13 @@ use std::{borrow::Cow, collections::BTreeMap};
 use super::report_fields::{self, MigrationOrigin};
 use crate::{
     bootstrap::{
-        cluster::initial_config::{ClusterId, InitialConfig},
+        cluster::initial_config::InitialConfig,
         replicated::{
             signed_server_report::{GroupReport, Report},
             state::{DirectiveScope, MAX_INITIAL_CONFIGS, ReplicatedState},
         },
     },
+    cluster_id::ClusterId,
     node::NodeId,
     signing::Signed,
 };

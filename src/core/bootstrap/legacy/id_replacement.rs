@@ -6,11 +6,9 @@ use super::former_ids::FormerIds;
 use crate::{
     bootstrap::{
         cluster::founder_expectation::FounderExpectation,
-        decision::{
-            inputs::DecisionInputs,
-            reason::{Reason, list_format::DisplayList, wait_cause::WaitCause},
-        },
+        inputs::DecisionInputs,
         paxos::{instance::PaxosInstance, preconditions::BallotPreconditions},
+        reason::{Reason, list_format::DisplayList, wait_cause::WaitCause},
         replicated::signed_server_report::{GroupReport, Report},
         server_report::{EstablishedReport, VoterRef},
         storage::record::BootstrapRecord,

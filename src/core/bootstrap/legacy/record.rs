@@ -10,7 +10,7 @@ use crate::{
     bootstrap::{
         cluster::{
             Cluster, Voter,
-            initial_config::{ClusterId, Founder, InitialConfig, Override},
+            initial_config::{Founder, InitialConfig, Override},
             server_id::ServerId,
         },
         paxos::ballot::Ballot,
@@ -20,6 +20,7 @@ use crate::{
             start_history::{BootstrapRecipient, StartHistory},
         },
     },
+    cluster_id::ClusterId,
     node::{ClusterName, Endpoints, Epoch, NodeId, Role, check_endpoint},
     signing::NodeKey,
 };

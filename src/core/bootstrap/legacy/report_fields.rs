@@ -7,10 +7,9 @@ use minicbor::{Decode, Decoder, Encode, Encoder};
 
 use crate::{
     bootstrap::{
-        cbor,
-        cluster::initial_config::{ClusterId, InitialConfig},
-        replicated::signed_server_report::Report,
+        cbor, cluster::initial_config::InitialConfig, replicated::signed_server_report::Report,
     },
+    cluster_id::ClusterId,
     node::{ClusterName, NodeId},
     signing::{NodeKey, Signed},
 };

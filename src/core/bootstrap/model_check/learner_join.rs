@@ -8,7 +8,6 @@ use std::{collections::BTreeSet, time::Instant};
 
 use rand::{SeedableRng, rngs::StdRng};
 
-use crate::start::fixture::Agent;
 use crate::{
     bootstrap::{
         AdmissionDelay, AdmissionStatus, Attestation, Ballot, BootstrapRecord, ClusterId, Config,
@@ -16,6 +15,7 @@ use crate::{
         fixture::{certify, config, founder, id, key, name, peer_entry},
     },
     membership_rpc::{MembershipRpc, ReportedServerState, RpcContext, RpcDispatch},
+    start::fixture::Agent,
 };
 
 const DEPTH: usize = 6;

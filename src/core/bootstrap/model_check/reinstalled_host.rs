@@ -15,13 +15,15 @@ use std::{
 
 use rand::{SeedableRng, rngs::StdRng};
 
-use crate::bootstrap::{
-    Ballot, BootstrapRecord, Certificate, Config, Contact, DirectiveScope, EstablishedReport,
-    Founder, InitialConfig, PeerView, PeerViewEntry, ServerReport, VoterRef, VoterReport,
-    fixture::{certify, config, founder, id, key, name, peer_entry},
-    replicated::reported_endpoints::ReportedEndpoints,
+use crate::{
+    bootstrap::{
+        Ballot, BootstrapRecord, Certificate, Config, Contact, DirectiveScope, EstablishedReport,
+        Founder, InitialConfig, PeerView, PeerViewEntry, ServerReport, VoterRef, VoterReport,
+        fixture::{certify, config, founder, id, key, name, peer_entry},
+        replicated::reported_endpoints::ReportedEndpoints,
+    },
+    start::fixture::Agent,
 };
-use crate::start::fixture::Agent;
 
 const FOUNDERS: usize = 3;
 const NEW_AGENTS: usize = 2;

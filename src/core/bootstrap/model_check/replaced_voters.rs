@@ -8,12 +8,14 @@ use std::{collections::BTreeSet, sync::LazyLock, time::Instant};
 
 use rand::{SeedableRng as _, rngs::StdRng};
 
-use crate::bootstrap::{
-    Ballot, BootstrapRecord, Certificate, Decision, DirectiveScope, InitialConfig, PeerView,
-    ServerReport, Successors, Voter,
-    fixture::{certify, config, founder, id, key, name, peer_entry},
+use crate::{
+    bootstrap::{
+        Ballot, BootstrapRecord, Certificate, Decision, DirectiveScope, InitialConfig, PeerView,
+        ServerReport, Successors, Voter,
+        fixture::{certify, config, founder, id, key, name, peer_entry},
+    },
+    start::fixture::Agent,
 };
-use crate::start::fixture::Agent;
 
 const FOUNDERS: usize = 3;
 const HOSTS: usize = 5;

@@ -6,12 +6,14 @@
 
 use std::time::Instant;
 
-use crate::bootstrap::{
-    EstablishedReport, VoterRef,
-    fixture::{active_clusters_of, certify, id, sample_config, start_agent},
-    replicated::state::ReplicatedState,
+use crate::{
+    bootstrap::{
+        EstablishedReport, VoterRef,
+        fixture::{active_clusters_of, certify, id, sample_config, start_agent},
+        replicated::state::ReplicatedState,
+    },
+    start::fixture::Agent,
 };
-use crate::start::fixture::Agent;
 
 const SERVERS: usize = 3;
 const CHANGES: usize = 3;

@@ -7,8 +7,8 @@ use super::{
 };
 use crate::{
     bootstrap::{
-        decision::inputs::DecisionInputs, paxos::instance::PaxosInstance,
-        replicated::state::DirectiveScope, storage::record::BootstrapRecord,
+        inputs::DecisionInputs, paxos::instance::PaxosInstance, replicated::state::DirectiveScope,
+        storage::record::BootstrapRecord,
     },
     node::NodeId,
 };

@@ -13,10 +13,8 @@ use sha2::{Digest as _, Sha256};
 
 use super::{author::Author, forget_directive::NodeTombstone};
 use crate::{
-    bootstrap::{
-        cbor,
-        cluster::{id_hash, initial_config::ClusterId},
-    },
+    bootstrap::{cbor, cluster::id_hash},
+    cluster_id::ClusterId,
     node::NodeId,
     signing::{Domain, Signed, Statement},
 };

@@ -6,10 +6,9 @@
 use std::collections::BTreeSet;
 
 use super::{author::Author, directive::DirectiveAction};
-use crate::bootstrap::{
-    cluster::initial_config::ClusterId,
-    decision::{cluster_selection, inputs::DecisionInputs},
-    storage::record::BootstrapRecord,
+use crate::{
+    bootstrap::{cluster_selection, inputs::DecisionInputs, storage::record::BootstrapRecord},
+    cluster_id::ClusterId,
 };
 
 /// Returns the directive that keeps the overriding cluster on this agent, if it is time to issue one. It is

@@ -5,9 +5,7 @@ use std::{collections::BTreeSet, fmt};
 use minicbor::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-use crate::bootstrap::{
-    cluster::initial_config::ClusterId, decision::reason::list_format::DisplayList,
-};
+use crate::{bootstrap::reason::list_format::DisplayList, cluster_id::ClusterId};
 
 /// An initial cluster member's reply to an operator override: acceptance, or the reason for refusing.
 #[derive(

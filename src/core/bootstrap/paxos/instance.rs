@@ -15,11 +15,7 @@ use super::{
 };
 use crate::{
     bootstrap::{
-        cluster::{
-            Cluster,
-            founder_expectation::FounderExpectation,
-            initial_config::{ClusterId, Founder},
-        },
+        cluster::{Cluster, founder_expectation::FounderExpectation, initial_config::Founder},
         legacy::report_fields::MigrationOrigin,
         message::{Body, Nack, Refusal, ReplicatedStateResponse},
         operator::{
@@ -38,6 +34,7 @@ use crate::{
             distrust_reasons::UntrustedRecord, record::BootstrapRecord, start_history::StartHistory,
         },
     },
+    cluster_id::ClusterId,
     node::{ClusterName, NodeId},
     signing::Signed,
 };

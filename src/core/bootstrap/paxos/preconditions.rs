@@ -5,19 +5,19 @@ use std::{collections::BTreeSet, net::SocketAddr, time::Instant};
 use super::{electorate::Electorate, instance::PaxosInstance};
 use crate::{
     bootstrap::{
-        cluster::{founder_expectation::FounderExpectation, initial_config::ClusterId},
+        cluster::founder_expectation::FounderExpectation,
         config::BootstrapPolicy,
-        decision::{
-            inputs::DecisionInputs,
-            reason::{
-                Reason,
-                list_format::{DisplayList, ElectorateSummary, OtherExpect, SilentAddr},
-                wait_cause::WaitCause,
-            },
+        inputs::DecisionInputs,
+        peer_view::{Contact, PeerViewEntry, SeedListing},
+        reason::{
+            Reason,
+            list_format::{DisplayList, ElectorateSummary, OtherExpect, SilentAddr},
+            wait_cause::WaitCause,
         },
-        peer_view::{Attestation, Contact, PeerViewEntry, SeedListing},
         storage::{distrust_reasons::UntrustedRecord, record::BootstrapRecord},
     },
+    cluster_id::ClusterId,
+    membership::Attestation,
     node::{NodeId, Role},
     suggestion::Suggestion,
 };

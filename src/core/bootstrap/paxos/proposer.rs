@@ -14,12 +14,10 @@ use super::{
 use crate::{
     bootstrap::{
         cluster::{founder_expectation::FounderExpectation, initial_config::Founder},
-        decision::{
-            inputs::DecisionInputs,
-            reason::{Reason, list_format::DisplayList},
-        },
+        inputs::DecisionInputs,
         message::Body,
         peer_view::{Contact, PeerViewEntry},
+        reason::{Reason, list_format::DisplayList},
         storage::outbox::Outbox,
         timers::BootstrapTimers,
     },

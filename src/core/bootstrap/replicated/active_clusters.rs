@@ -13,11 +13,7 @@ use super::{
 };
 use crate::{
     bootstrap::{
-        cluster::{
-            Cluster, Voter,
-            initial_config::{ClusterId, InitialConfig},
-            server_id::ServerId,
-        },
+        cluster::{Cluster, Voter, initial_config::InitialConfig, server_id::ServerId},
         legacy::report_fields::MigrationOrigin,
         operator::{
             directive::{DirectiveAction, DirectiveEffects},
@@ -25,6 +21,7 @@ use crate::{
             override_proposal,
         },
     },
+    cluster_id::ClusterId,
     node::NodeId,
 };
 

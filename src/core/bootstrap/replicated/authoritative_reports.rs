@@ -12,13 +12,10 @@ use super::{
 };
 use crate::{
     bootstrap::{
-        cluster::{
-            Voter,
-            initial_config::{ClusterId, InitialConfig},
-            server_id::ServerId,
-        },
+        cluster::{Voter, initial_config::InitialConfig, server_id::ServerId},
         legacy::former_ids::FormerIds,
     },
+    cluster_id::ClusterId,
     node::NodeId,
     signing::Signed,
 };

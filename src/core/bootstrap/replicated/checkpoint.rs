@@ -17,7 +17,8 @@ use super::{
     state::ReplicatedState,
 };
 use crate::{
-    bootstrap::cluster::{Voter, initial_config::ClusterId},
+    bootstrap::cluster::Voter,
+    cluster_id::ClusterId,
     node::{ClusterName, Endpoints, NodeId},
     signing::{NodeKey, Signed},
 };

@@ -9,9 +9,10 @@ use sha2::{Digest as _, Sha256};
 use crate::{
     bootstrap::{
         cbor,
-        cluster::{Voter, id_hash, initial_config::ClusterId, server_id::ServerId},
+        cluster::{Voter, id_hash, server_id::ServerId},
         operator::override_reply::OverrideReply,
     },
+    cluster_id::ClusterId,
     node::{Endpoints, Epoch, NodeId},
     signing::{Domain, Statement},
 };

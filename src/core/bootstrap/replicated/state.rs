@@ -11,7 +11,7 @@ use super::signed_server_report::{GroupReport, Report};
 use crate::{
     bootstrap::{
         cbor,
-        cluster::{id_hash, initial_config::ClusterId},
+        cluster::id_hash,
         legacy::report_fields,
         operator::{
             author::Author,
@@ -19,6 +19,7 @@ use crate::{
         },
         paxos::certificate::Certificate,
     },
+    cluster_id::ClusterId,
     node::{ClusterName, NodeId},
     signing::{Domain, Signed, Statement},
 };

@@ -1,19 +1,22 @@
 //! Records which cluster's data the local server holds and how far that data has progressed.
 
 use super::record::BootstrapRecord;
-use crate::bootstrap::{
-    cluster::{Cluster, VoterName, initial_config::ClusterId},
-    config::ServerJoinMethod,
-    decision::{
-        data_identity,
+use crate::{
+    bootstrap::{
+        cluster::{Cluster, VoterName},
+        config::ServerJoinMethod,
+        decision::Decision,
         inputs::DecisionInputs,
-        instruction::Decision,
-        moved_data::{MovedData, names_local_data},
-        snapshot_restore,
+        local_server::{
+            data_identity,
+            moved_data::{MovedData, names_local_data},
+            snapshot_restore,
+        },
+        paxos::instance::PaxosInstance,
+        replicated::{checkpoint::Checkpoint, signed_server_report::ServerDataClaim},
+        server_report::ServerReport,
     },
-    paxos::instance::PaxosInstance,
-    replicated::{checkpoint::Checkpoint, signed_server_report::ServerDataClaim},
-    server_report::ServerReport,
+    cluster_id::ClusterId,
 };
 
 /// Fills in a missing cluster id in the data status that the local server sent. If the server had no data, was told to

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::bootstrap::decision::reason::Reason;
+use crate::bootstrap::reason::Reason;
 
 /// The reason why a node has stopped voting. Variants are ordered by severity, and the more severe one is kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -15,8 +15,7 @@ use super::{
 use crate::{
     bootstrap::{
         cluster::{
-            founder_expectation::FounderExpectation,
-            initial_config::{ClusterId, InitialConfig},
+            founder_expectation::FounderExpectation, initial_config::InitialConfig,
             server_id::ServerId,
         },
         legacy::report_fields::{self, MigrationOrigin},
@@ -30,6 +29,7 @@ use crate::{
             state::{DirectiveScope, ReplicatedState, Retirement},
         },
     },
+    cluster_id::ClusterId,
     node::{ClusterName, Epoch, NodeId},
     signing::{NodeKey, Signed},
 };

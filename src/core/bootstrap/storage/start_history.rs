@@ -3,9 +3,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::bootstrap::{
-    cluster::{initial_config::ClusterId, server_id::ServerId},
-    server_report::ServerReport,
+use crate::{
+    bootstrap::{cluster::server_id::ServerId, server_report::ServerReport},
+    cluster_id::ClusterId,
 };
 
 /// The placeholder server id that is stored when a caller that gave no server id was told to bootstrap. A placeholder

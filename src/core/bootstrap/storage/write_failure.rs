@@ -6,7 +6,7 @@
 
 use super::{outbox::Outbox, record::BootstrapRecord};
 use crate::bootstrap::{
-    decision::instruction::Decision,
+    decision::Decision,
     message::{Body, Outgoing},
     replicated::{
         signed_server_report::{Report, VoterListGeneration},

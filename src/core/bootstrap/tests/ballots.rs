@@ -1072,7 +1072,7 @@ fn refused_ballot_is_retried_once_surplus_seeds_no_longer_count() {
 /// A silent seed may be an agent with another protocol version, which could bootstrap a cluster of its own.
 #[test]
 fn acceptor_does_not_vote_while_seed_is_incompatible_or_unchecked() {
-    use crate::bootstrap::incompatible_peers::{PeerProtocolMismatch, ProtocolCheckResults};
+    use crate::protocol_checks::{PeerProtocolMismatch, ProtocolCheckResults};
     let addr: SocketAddr = "10.0.0.9:7946".parse().unwrap();
     let incompatible = ProtocolCheckResults {
         incompatible: [(addr, PeerProtocolMismatch::Older)].into(),

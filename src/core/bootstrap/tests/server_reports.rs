@@ -838,7 +838,7 @@ fn one_off_empty_report_marks_server_as_waiting_until_timeout() {
     );
 
     host.server_reports(one_off(empty_server("a")));
-    let expiry = host.now + decision::all_founders_empty_check::SERVER_WAITING_TTL;
+    let expiry = host.now + local_server::all_founders_empty_check::SERVER_WAITING_TTL;
     assert!(host.machine.server_comes(expiry - Duration::from_millis(1)));
     assert!(!host.machine.server_comes(expiry));
 

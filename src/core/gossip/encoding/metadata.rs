@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, num::NonZeroU16, sync::Arc};
 use minicbor::{Decode, Encode};
 
 use crate::{
-    bootstrap::{Attestation, ClusterId},
-    membership::{BootstrapSummary, Metadata, ReservedTag},
+    cluster_id::ClusterId,
+    membership::{Attestation, BootstrapSummary, Metadata, ReservedTag},
     node::{Endpoints, MAX_ENDPOINTS, MAX_TAGS, Role, Tags, check_endpoint, check_tag_value},
 };
 

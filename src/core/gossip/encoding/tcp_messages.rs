@@ -14,7 +14,7 @@ use super::{
     keyring_messages::{KeyReply, KeyRequest},
 };
 use crate::{
-    bootstrap::ClusterId,
+    cluster_id::ClusterId,
     gossip::{
         identity::{
             duplicate_challenge::{Challenge, ChallengeProof},

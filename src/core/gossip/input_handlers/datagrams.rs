@@ -2,28 +2,30 @@
 
 use std::{net::SocketAddr, time::Instant};
 
-use crate::gossip::{
-    Gossip,
-    component_dispatch::GossipPhase,
-    detector::Transport,
-    encoding::packet::{self, FilteredMessage, SwimPacket},
-    identity::peer::Peer,
-    inter_component_action::{Action, DialPurpose, Dissemination, SwimMessage},
-    leave,
-    members::MemberLiveness,
-    net::packet_io::Datagram,
-    read_only_context::gossip_context,
-    swim::{
-        codec::restore,
-        member::{MemberState, SwimStatus},
-        message::MessageType,
+use crate::{
+    gossip::{
+        Gossip,
+        component_dispatch::GossipPhase,
+        detector::Transport,
+        encoding::packet::{self, FilteredMessage, SwimPacket},
+        identity::peer::Peer,
+        inter_component_action::{Action, DialPurpose, Dissemination, SwimMessage},
+        leave,
+        members::MemberLiveness,
+        net::packet_io::Datagram,
+        read_only_context::gossip_context,
+        swim::{
+            codec::restore,
+            member::{MemberState, SwimStatus},
+            message::MessageType,
+        },
+        sync::{
+            anti_entropy::spare_rumour_capacity, difference::SyncDifference,
+            healing_pacer::HealingCause, probe_digest::ProbeDigest,
+        },
     },
-    sync::{
-        anti_entropy::spare_rumour_capacity, difference::SyncDifference,
-        healing_pacer::HealingCause, probe_digest::ProbeDigest,
-    },
+    wire::{Freshness, Kind},
 };
-use crate::wire::{Freshness, Kind};
 
 /// Number of running syncs at which an announced record is left to the next one, instead of being fetched at once.
 const MAX_SYNCS: usize = 3;

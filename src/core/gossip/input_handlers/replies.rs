@@ -2,39 +2,43 @@
 
 use std::{net::SocketAddr, time::Instant};
 
-use crate::gossip::{
-    Gossip,
-    component_dispatch::GossipPhase,
-    detector::Transport,
-    encoding::{
-        cbor::{self},
-        packet::SwimPacket,
-        tcp_messages::{self, DECLINED_ERROR, EmbeddedDatagrams, Reply, Request, SharedState},
-    },
-    identity::generation::StateSender,
-    identity_check::{IdentityOutcome, OTHER_CLUSTER_ERROR, OWN_ADDRESS_ERROR, UNKNOWN_NODE_ERROR},
-    inter_component_action::{Action, DialPurpose, Dissemination, OutboundRequest, SwimMessage},
-    join::JoinDialResult,
-    keyring_rpc,
-    net::{
-        dial_queue::QueuedDial,
-        request_content::{DialContent, Recipient},
-        tcp_results::{DIAL_DROPPED_ERROR, FinishedDial},
-    },
-    output::{DialError, Event, ExchangeId},
-    read_only_context::gossip_context,
-    swim::codec::restore,
-    sync::{
-        anti_entropy::SyncStep,
-        buckets::Buckets,
-        difference::SyncDifference,
-        relay::{MAX_RELAYED_PER_MERGE, MAX_UNRELAYED_SIZE},
-        rumours::Rumour,
-    },
-};
 use crate::{
-    bootstrap::incompatible_peers::PeerProtocolMismatch,
+    gossip::{
+        Gossip,
+        component_dispatch::GossipPhase,
+        detector::Transport,
+        encoding::{
+            cbor,
+            packet::SwimPacket,
+            tcp_messages::{self, DECLINED_ERROR, EmbeddedDatagrams, Reply, Request, SharedState},
+        },
+        identity::generation::StateSender,
+        identity_check::{
+            IdentityOutcome, OTHER_CLUSTER_ERROR, OWN_ADDRESS_ERROR, UNKNOWN_NODE_ERROR,
+        },
+        inter_component_action::{
+            Action, DialPurpose, Dissemination, OutboundRequest, SwimMessage,
+        },
+        join::JoinDialResult,
+        keyring_rpc,
+        net::{
+            dial_queue::QueuedDial,
+            request_content::{DialContent, Recipient},
+            tcp_results::{DIAL_DROPPED_ERROR, FinishedDial},
+        },
+        output::{DialError, Event, ExchangeId},
+        read_only_context::gossip_context,
+        swim::codec::restore,
+        sync::{
+            anti_entropy::SyncStep,
+            buckets::Buckets,
+            difference::SyncDifference,
+            relay::{MAX_RELAYED_PER_MERGE, MAX_UNRELAYED_SIZE},
+            rumours::Rumour,
+        },
+    },
     node::NodeId,
+    protocol_checks::PeerProtocolMismatch,
     wire::{Kind, OpenedPacket, WireError},
 };
 

@@ -5,7 +5,6 @@ use std::{net::SocketAddr, time::Instant};
 use bytes::Bytes;
 
 use crate::{
-    bootstrap::incompatible_peers::PeerProtocolMismatch,
     gossip::{
         Gossip,
         component_dispatch::GossipPhase,
@@ -22,6 +21,7 @@ use crate::{
         read_only_context::gossip_context,
         sync::anti_entropy,
     },
+    protocol_checks::PeerProtocolMismatch,
     signing::SignatureWithKey,
     wire::{MAX_DATAGRAM, PacketOrigin},
 };

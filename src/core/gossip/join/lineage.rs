@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::{bootstrap::ClusterId, gossip::encoding::tcp_messages::Lineage};
+use crate::{cluster_id::ClusterId, gossip::encoding::tcp_messages::Lineage};
 
 /// Time for which an agent that is still alone stands for the cluster that it has begun to join.
 const JOIN_TIME: Duration = Duration::from_secs(10);

@@ -6,9 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::{
-    bootstrap::incompatible_peers::PeerProtocolMismatch, gossip::read_only_context::GossipContext,
-};
+use crate::{gossip::read_only_context::GossipContext, protocol_checks::PeerProtocolMismatch};
 
 /// Time for which an agent with an incompatible protocol version is remembered after its last contact, unless it is a
 /// seed. This is long enough for that agent to restart.

@@ -17,7 +17,6 @@ use super::{
     tcp_results::{FinishedDial, InboundRequest},
 };
 use crate::{
-    bootstrap::incompatible_peers::PeerProtocolMismatch,
     counters::Counters,
     gossip::{
         encoding::{cbor, protocol_version, tcp_messages::Reply},
@@ -26,6 +25,7 @@ use crate::{
         swim::codec::shorten,
     },
     node::NodeId,
+    protocol_checks::PeerProtocolMismatch,
     wire::{
         ForeignSender, Freshness, Keyring, Kind, MAX_DATAGRAM, OpenedPacket, PacketId,
         PacketOrigin, ReplayCheck, Wire, WireError,

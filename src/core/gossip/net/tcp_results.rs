@@ -6,10 +6,10 @@ use bytes::Bytes;
 
 use super::request_content::Recipient;
 use crate::{
-    bootstrap::incompatible_peers::PeerProtocolMismatch,
     gossip::{
         encoding::tcp_messages::Request, inter_component_action::DialPurpose, output::DialError,
     },
+    protocol_checks::PeerProtocolMismatch,
     wire::{OpenedPacket, PacketOrigin},
 };
 

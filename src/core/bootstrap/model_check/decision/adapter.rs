@@ -9,17 +9,17 @@ use std::{
 use rand::{SeedableRng, rngs::StdRng};
 
 use super::state::{FounderModelState, Kind, ModelEmptyCheckProgress, ModelRecipient, Process};
-use crate::start::fixture::Agent as AgentState;
 use crate::{
     bootstrap::{
         Ballot, Body, BootstrapRecipient, BootstrapRecord, Decision, DirectiveScope,
         EmptyDataProbe, EstablishedReport, GroupReport, InitialConfig, Message, ReplicatedState,
         Report, ServerId, ServerReport, StartHistory,
-        decision::all_founders_empty_check::EmptyDataCheck,
         fixture::{certify, config, founder, id, key, name, signed},
+        local_server::all_founders_empty_check::EmptyDataCheck,
         paxos::certificate::Certificate,
     },
     node::NodeId,
+    start::fixture::Agent as AgentState,
 };
 
 /// The kind of bootstrap decision given to a server, without its payload.

@@ -5,11 +5,14 @@
 //! a copy made the report about voter 2's server, the local server starts, and voter 0 never claims voter 2's server.
 
 use super::harness::{Node, bootstrapped_state, find_violation};
-use crate::bootstrap::{
-    BootstrapRecord, DirectiveScope, ReplicatedState, ServerReport,
-    cluster::{initial_config::ClusterId, server_id::ServerId},
-    fixture::{config, id, key, name, signed},
-    replicated::signed_server_report::{Report, ServerDataClaim},
+use crate::{
+    bootstrap::{
+        BootstrapRecord, DirectiveScope, ReplicatedState, ServerReport,
+        cluster::server_id::ServerId,
+        fixture::{config, id, key, name, signed},
+        replicated::signed_server_report::{Report, ServerDataClaim},
+    },
+    cluster_id::ClusterId,
 };
 
 /// The id in the local server's data directory, which `exec` reports.

@@ -6,7 +6,7 @@
 
 use crate::{
     bootstrap::{
-        cluster::initial_config::{ClusterId, InitialConfig},
+        cluster::initial_config::InitialConfig,
         fixture::{active_clusters_of, certify, founder, id, key, name, signed},
         operator::{
             author::Author,
@@ -16,6 +16,7 @@ use crate::{
         replicated::state::{DirectiveScope, ReplicatedState},
         storage::record::BootstrapRecord,
     },
+    cluster_id::ClusterId,
     signing::Signed,
 };
 

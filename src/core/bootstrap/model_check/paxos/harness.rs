@@ -8,7 +8,6 @@ use std::{
 
 use rand::{SeedableRng as _, rngs::StdRng};
 
-use crate::start::fixture::Agent;
 use crate::{
     bootstrap::{
         Attestation, Ballot, Body, BootstrapRecord, Config, Contact, InitialConfig, Message,
@@ -16,6 +15,7 @@ use crate::{
         fixture::{certify, founder, id, name},
     },
     node::Role,
+    start::fixture::Agent,
 };
 
 /// The agent under test.

@@ -12,11 +12,12 @@ use std::{
 use super::model::{Action, Envelope, Instance, MessageBitSet, Mutant, PaxosModelState};
 use crate::{
     bootstrap::{
-        cluster::initial_config::{ClusterId, InitialConfig},
+        cluster::initial_config::InitialConfig,
         fixture::{acceptance, id},
         message::Body,
         paxos::{ballot::Ballot, proposer_ballot_state::PaxosRound},
     },
+    cluster_id::ClusterId,
     state_search::StateSearch,
 };
 

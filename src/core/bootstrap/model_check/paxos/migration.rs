@@ -10,8 +10,8 @@ use crate::{
     bootstrap::{
         Ballot, Body, BootstrapRecord, Cluster, Config, Decision, DirectiveScope, Founder,
         FounderExpectation, InitialConfig, PeerView, Reason, ServerReport, Voter,
-        decision::inputs::DecisionInputs,
         fixture::{config, electorate_of, founder, id, key, name},
+        inputs::DecisionInputs,
         legacy::{LegacyRecord, id_replacement},
         paxos::instance::PaxosInstance,
     },

@@ -12,13 +12,13 @@
 use std::collections::{BTreeSet, HashMap};
 
 use super::Interner;
-use crate::start::fixture::decide_from;
 use crate::{
     bootstrap::{
-        cluster::initial_config::{ClusterId, InitialConfig},
+        cluster::initial_config::InitialConfig,
         config::Config,
-        decision::{inputs::DecisionInputs, instruction::Decision},
+        decision::Decision,
         fixture::{certify, config, founder, id, key, name, signed},
+        inputs::DecisionInputs,
         operator::{
             self, DataLoss, LocalServerDataState, author::Author, override_reply::OverrideReply,
         },
@@ -27,7 +27,9 @@ use crate::{
         server_report::ServerReport,
         storage::record::BootstrapRecord,
     },
+    cluster_id::ClusterId,
     node::NodeId,
+    start::fixture::decide_from,
     state_search::StateSearch,
 };
 

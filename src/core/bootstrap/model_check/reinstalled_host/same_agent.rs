@@ -4,11 +4,13 @@
 use std::{collections::BTreeSet, time::Instant};
 
 use super::{CERTIFICATE, FOUNDERS, Violation, agent, empty_server, learn};
-use crate::bootstrap::{
-    AdmissionStatus, Config, EstablishedReport, PeerView, ServerJoinMethod, VoterRef,
-    fixture::{config, id, peer_entry},
+use crate::{
+    bootstrap::{
+        AdmissionStatus, Config, EstablishedReport, PeerView, ServerJoinMethod, VoterRef,
+        fixture::{config, id, peer_entry},
+    },
+    start::fixture::Agent,
 };
-use crate::start::fixture::Agent;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Step {

@@ -5,7 +5,6 @@ use std::time::Instant;
 
 use rand::{SeedableRng, rngs::StdRng};
 
-use crate::start::fixture::Agent;
 use crate::{
     bootstrap::{
         Attestation, Author, Ballot, Body, BootstrapRecord, ClusterId, Config, Decision,
@@ -15,6 +14,7 @@ use crate::{
         fixture::{certify, config, founder, id, key, name, peer_entry},
     },
     membership::BootstrapSummary,
+    start::fixture::Agent,
 };
 
 pub(super) const HOSTS: usize = 3;

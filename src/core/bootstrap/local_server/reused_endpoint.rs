@@ -1,10 +1,10 @@
 //! Finds out which servers have run at an endpoint, so that an empty one cannot take over the vote of another.
 
-use super::inputs::DecisionInputs;
 use crate::{
     bootstrap::{
         cluster::{Cluster, initial_config::InitialConfig},
         config::ServerJoinMethod,
+        inputs::DecisionInputs,
         replicated::reported_endpoints::ReportedEndpoints,
         server_report::KnownAgent,
         storage::record::BootstrapRecord,

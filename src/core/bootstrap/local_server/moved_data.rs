@@ -6,11 +6,11 @@
 //!
 //! This applies to data that a launcher is about to start beside a driver. A server that already runs is only reported.
 
-use super::inputs::DecisionInputs;
 use crate::{
     bootstrap::{
         cluster::{Cluster, Voter},
         config::ServerJoinMethod,
+        inputs::DecisionInputs,
         replicated::signed_server_report::ServerDataClaim,
         storage::record::BootstrapRecord,
     },

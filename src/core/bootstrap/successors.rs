@@ -1,6 +1,9 @@
 //! Describes the voters that have taken the place of the initial members.
 
-use crate::bootstrap::cluster::{Cluster, Voter, initial_config::ClusterId};
+use crate::{
+    bootstrap::cluster::{Cluster, Voter},
+    cluster_id::ClusterId,
+};
 
 /// The agents' own list of voters, or the list from one of those voters' servers.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]

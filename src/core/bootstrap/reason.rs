@@ -16,9 +16,10 @@ use self::{
 };
 use crate::{
     bootstrap::{
-        cluster::{Voter, initial_config::ClusterId, server_id::ServerId},
+        cluster::{Voter, server_id::ServerId},
         paxos::ballot::Ballot,
     },
+    cluster_id::ClusterId,
     node::{EndpointName, NodeId, NodeName},
     suggestion::Suggestion,
 };

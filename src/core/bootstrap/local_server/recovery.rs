@@ -10,14 +10,16 @@ use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
 
-use super::{instruction::Decision, reason::Reason};
 use crate::{
     bootstrap::{
-        cluster::{Cluster, Voter, initial_config::ClusterId},
+        cluster::{Cluster, Voter},
+        decision::Decision,
         operator::directive::summarize_directives,
+        reason::Reason,
         replicated::signed_server_report::GroupReport,
         storage::record::BootstrapRecord,
     },
+    cluster_id::ClusterId,
     node::NodeId,
 };
 

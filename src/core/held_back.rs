@@ -1,7 +1,9 @@
 //! Handles the reserved tag in which an agent says that its server must not start because of its data.
 
-use super::{Member, Membership, ReservedTag};
-use crate::bootstrap::{Reason, Voter, WaitCause};
+use crate::{
+    bootstrap::{Reason, Voter, WaitCause},
+    membership::{Member, Membership, ReservedTag},
+};
 
 /// A fault in a server's data that keeps it from starting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -8,19 +8,17 @@ use std::{
 };
 
 use super::{
-    admission_status::{AdmissionStatus, AdmissionStatusCache},
-    all_founders_empty_check::SERVER_WAITING_TTL,
+    local_server::{
+        admission_status::{AdmissionStatus, AdmissionStatusCache},
+        all_founders_empty_check::SERVER_WAITING_TTL,
+        recovery::PendingRecovery,
+    },
     reason::Reason,
-    recovery::PendingRecovery,
 };
 use crate::{
     bootstrap::{
-        cluster::{
-            founder_expectation::FounderExpectation,
-            initial_config::{ClusterId, Founder},
-        },
+        cluster::{founder_expectation::FounderExpectation, initial_config::Founder},
         config::{BootstrapPolicy, Config, ServerJoinMethod},
-        incompatible_peers::ProtocolCheckResults,
         message::Refusal,
         operator::{
             LocalServerDataState,
@@ -28,13 +26,14 @@ use crate::{
             forget_directive::NodeTombstone,
         },
         paxos::{acceptor::Participation, electorate::Electorate},
-        peer_view::{
-            Attestation, Contact, PeerTable, PeerView, PeerViewEntry, SeedCoverage, SeedView,
-        },
+        peer_view::{Contact, PeerTable, PeerView, PeerViewEntry, SeedCoverage, SeedView},
         server_report::{EstablishedReport, ServerReport},
         storage::start_history::StartHistory,
     },
+    cluster_id::ClusterId,
+    membership::Attestation,
     node::{Endpoints, NodeId, Role},
+    protocol_checks::ProtocolCheckResults,
 };
 
 /// Everything apart from the persistent state that this node's votes and decision depend on.

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::{bootstrap::cluster::initial_config::ClusterId, node::NodeId};
+use crate::{cluster_id::ClusterId, node::NodeId};
 
 /// Time for which a server counts as waiting to start after its last request to the agent. A waiting server sends one
 /// every second.

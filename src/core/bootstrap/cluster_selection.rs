@@ -5,16 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::inputs::DecisionInputs;
 use crate::{
     bootstrap::{
-        cluster::{
-            Cluster,
-            initial_config::{ClusterId, InitialConfig},
-            server_id::ServerId,
-        },
+        cluster::{Cluster, initial_config::InitialConfig, server_id::ServerId},
         config::BootstrapPolicy,
         operator::override_proposal,
         replicated::active_clusters::{ActiveClusters, ClusterEvidence},
         storage::record::BootstrapRecord,
     },
+    cluster_id::ClusterId,
     node::NodeId,
 };
 

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use minicbor::{Decode, Encode};
 
-use super::reason::Reason;
 use crate::{
-    bootstrap::cluster::{Voter, initial_config::ClusterId},
+    bootstrap::{cluster::Voter, reason::Reason},
+    cluster_id::ClusterId,
     node::NodeId,
 };
 

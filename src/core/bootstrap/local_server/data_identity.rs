@@ -8,11 +8,13 @@
 //!
 //! If an agent that remembers the cluster's original id appears later, the original id wins.
 
-use super::{inputs::DecisionInputs, reason::Reason};
-use crate::bootstrap::{
-    cluster::initial_config::ClusterId, peer_view::Attestation,
-    replicated::active_clusters::ActiveClusters, server_report::ServerReport,
-    storage::record::BootstrapRecord,
+use crate::{
+    bootstrap::{
+        inputs::DecisionInputs, reason::Reason, replicated::active_clusters::ActiveClusters,
+        server_report::ServerReport, storage::record::BootstrapRecord,
+    },
+    cluster_id::ClusterId,
+    membership::Attestation,
 };
 
 /// Returns the cluster id derived from the local server's data, if that data names a cluster.

@@ -14,15 +14,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{
-    inputs::DecisionInputs, reused_endpoint::needs_current_voters, successors::Successors,
-};
+use super::reused_endpoint::needs_current_voters;
 use crate::{
     bootstrap::{
-        cluster::{Cluster, Voter, initial_config::ClusterId},
+        cluster::{Cluster, Voter},
         config::BallotTiming,
+        inputs::DecisionInputs,
         storage::{record::BootstrapRecord, start_history::is_further},
+        successors::Successors,
     },
+    cluster_id::ClusterId,
     node::NodeId,
 };
 

@@ -3,9 +3,10 @@
 //! A restore starts a new log, and usually gives the cluster a new identity. It discards the writes since the snapshot,
 //! so the servers wait until an operator confirms it with `bootstrap adopt`.
 
-use super::{data_identity, inputs::DecisionInputs};
+use super::data_identity;
 use crate::bootstrap::{
     cluster::Cluster,
+    inputs::DecisionInputs,
     replicated::signed_server_report::{GroupReport, ListIndex, VoterListGeneration},
     storage::record::BootstrapRecord,
 };

@@ -5,16 +5,17 @@
 
 use std::collections::BTreeSet;
 
-use super::inputs::DecisionInputs;
 use crate::{
     bootstrap::{
-        cluster::{Cluster, initial_config::ClusterId},
+        cluster::Cluster,
+        inputs::DecisionInputs,
         replicated::{
             checkpoint::Checkpoint,
             signed_server_report::{GroupReport, ListVersion},
         },
         storage::record::BootstrapRecord,
     },
+    cluster_id::ClusterId,
     node::NodeId,
 };
 
