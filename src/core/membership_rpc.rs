@@ -214,6 +214,7 @@ impl MembershipRpc {
 
     /// Forwards an operator's membership change request to the leader's agent. Returns the request id that the response
     /// will carry. Without a `ticket`, the request only asks for a plan. With a plan's ticket, it asks for the change.
+    /// `node` is the result of [`ChangeTarget::to_wire`].
     pub fn wish(
         &mut self,
         to: NodeId,
@@ -228,12 +229,8 @@ impl MembershipRpc {
         }
         self.forwarded_requests.insert(request_id, to);
 
-        let request = ChangeRequest {
-            request_id,
-            verb: operation,
-            node,
-            ticket,
-        };
+        let target = ChangeTarget::from_wire(&node);
+        let request = ChangeRequest::new(request_id, operation, target, ticket);
         self.outbox
             .push_back((to, MembershipRpcMessage::ChangeRequest(request)));
         request_id
@@ -254,13 +251,7 @@ impl MembershipRpc {
             None
         };
 
-        let response = ChangeResponse {
-            request_id: request.request_id,
-            verdict: result.verdict,
-            text: result.text,
-            ticket,
-            newcomer: result.newcomer,
-        };
+        let response = ChangeResponse::new(request.request_id, result, ticket);
         self.outbox
             .push_back((to, MembershipRpcMessage::ChangeResponse(response)));
     }
@@ -482,15 +473,8 @@ impl MembershipRpc {
         match self.authorise(from, &request, view, now) {
             Ok(()) => self.events.push_back(Event::Wished(from, request)),
             Err(reason) => {
-                let refusal = ChangeResponse {
-                    request_id: request.request_id,
-                    verdict: ChangeResultKind::Refused,
-                    text: reason.to_owned(),
-                    ticket: None,
-                    newcomer: None,
-                };
-                self.outbox
-                    .push_back((from, MembershipRpcMessage::ChangeResponse(refusal)));
+                let refusal = ChangeResult::of(ChangeResultKind::Refused)(reason.to_owned());
+                self.answer_wish(from, &request, refusal, now);
             }
         }
     }
@@ -764,6 +748,33 @@ mod tests {
             panic!("no response")
         };
         outcome
+    }
+
+    #[test]
+    fn forwarded_request_keeps_its_consent() {
+        for accepts_data_loss in [false, true] {
+            let mut requester = new_rpc(REQUESTER);
+            let mut leader = new_rpc(LEADER);
+            let target = ChangeTarget {
+                node: "c",
+                accepts_data_loss,
+            };
+
+            requester.wish(
+                id(LEADER),
+                ChangeOperation::Remove,
+                target.to_wire(),
+                NO_TICKET,
+            );
+            let (_, request) = requester.poll_talk().unwrap();
+            leader.handle(id(REQUESTER), &request, &view(), now());
+
+            let Some(Event::Wished(_, request)) = leader.poll_event() else {
+                panic!("the request was not accepted")
+            };
+            assert_eq!(request.accepts_data_loss, Some(accepts_data_loss));
+            assert_eq!(request.target(), target);
+        }
     }
 
     /// A request without a ticket returns a plan and a ticket. Repeating it with that ticket makes the change.

@@ -1,15 +1,20 @@
-//! Converts between typed values and the texts in which agents exchange them.
+//! Converts between typed values and the texts that also carry them.
+//!
+//! Consent to data loss and "not the leader" each travel twice: in a field, and in a text. The field decides if it is
+//! present. An agent of 0.10.0 knows only the texts, so they can go once that release is refused.
 
-use super::message::{ChangeOperation, ChangeResponse, ChangeResult, ChangeResultKind};
+use super::message::{
+    ChangeOperation, ChangeRequest, ChangeResponse, ChangeResult, ChangeResultKind,
+};
 use crate::node::NodeId;
 
-/// The response of an agent that does not make the changes. The requester recognises it by this text.
+/// The response of an agent that does not make the changes. A requester that skips the field compares this text.
 const NOT_LEADER: &str = "the server is no longer the leader";
 /// Follows the member's name. An agent that does not know it finds no such member, and refuses.
 const ACCEPTS_DATA_LOSS: &str = " --i-will-lose-data";
 
 /// The subject of a membership request.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ChangeTarget<'a> {
     /// The agent or member, by id or name.
     pub node: &'a str,
@@ -49,6 +54,32 @@ impl<'a> ChangeTarget<'a> {
     }
 }
 
+impl ChangeRequest {
+    pub(super) fn new(
+        request_id: u64,
+        verb: ChangeOperation,
+        target: ChangeTarget<'_>,
+        ticket: Option<u64>,
+    ) -> Self {
+        Self {
+            request_id,
+            verb,
+            node: target.to_wire(),
+            ticket,
+            accepts_data_loss: Some(target.accepts_data_loss),
+        }
+    }
+
+    /// Returns the member to change, and whether the operator accepts the loss of its data.
+    pub fn target(&self) -> ChangeTarget<'_> {
+        let named = ChangeTarget::from_wire(&self.node);
+        ChangeTarget {
+            node: named.node,
+            accepts_data_loss: self.accepts_data_loss.unwrap_or(named.accepts_data_loss),
+        }
+    }
+}
+
 impl ChangeResult {
     /// Returns the answer of an agent whose server is not the leader.
     pub fn not_leader() -> Self {
@@ -59,6 +90,10 @@ impl ChangeResult {
 impl ChangeResponse {
     /// Returns false for [`ChangeResult::not_leader`].
     pub fn is_from_leader(&self) -> bool {
-        self.text != NOT_LEADER
+        let is_not_leader = self.is_not_leader.unwrap_or(self.text == NOT_LEADER);
+        !is_not_leader
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -152,12 +152,15 @@ pub struct ChangeRequest {
     /// The requested operation.
     #[n(1)]
     pub verb: ChangeOperation,
-    /// Id or name of the agent or member to change.
+    /// Id or name of the agent or member to change, which may have the consent appended. [`Self::target`] reads both.
     #[n(2)]
     pub node: String,
     /// The single-use token that was issued with the plan to apply, or `None` to request a plan.
     #[n(3)]
     pub ticket: Option<u64>,
+    /// True if the operator accepts the loss of that member's data. If it is absent, the suffix of `node` decides.
+    #[n(4)]
+    pub(super) accepts_data_loss: Option<bool>,
 }
 
 /// The operation in a membership change request.
@@ -194,24 +197,29 @@ pub struct ChangeResponse {
     /// Node id of the agent whose server must be added next, if this step removed a voter to make room for it.
     #[n(4)]
     pub newcomer: Option<String>,
+    /// True if the request must go to another agent, because this one does not act for the leader. If it is absent,
+    /// `text` decides.
+    #[n(5)]
+    pub(super) is_not_leader: Option<bool>,
 }
 
 impl ChangeResponse {
     /// Builds the response to a membership change request that an operator submitted directly at the leader's agent.
     /// Only forwarded requests need a token to confirm a plan, so a plan in this response carries a placeholder token.
-    pub fn here(
-        ChangeResult {
-            verdict,
-            text,
-            newcomer: joiner,
-        }: ChangeResult,
-    ) -> Self {
+    pub fn here(result: ChangeResult) -> Self {
+        let ticket = (result.verdict == ChangeResultKind::Plan).then_some(0);
+        Self::new(0, result, ticket)
+    }
+
+    pub(super) fn new(request_id: u64, result: ChangeResult, ticket: Option<u64>) -> Self {
+        let is_not_leader = result == ChangeResult::not_leader();
         Self {
-            request_id: 0,
-            verdict,
-            text,
-            ticket: (verdict == ChangeResultKind::Plan).then_some(0),
-            newcomer: joiner,
+            request_id,
+            verdict: result.verdict,
+            text: result.text,
+            ticket,
+            newcomer: result.newcomer,
+            is_not_leader: Some(is_not_leader),
         }
     }
 }

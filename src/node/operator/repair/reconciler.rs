@@ -57,8 +57,10 @@ use self::{
 use crate::{
     config::Config,
     handle::{
-        Handle, HandleError, Stopped, live_config::LiveConfig,
-        operator_requests::QueuedChangeRequest, planner_link::PlannerLink,
+        Handle, HandleError, Stopped,
+        live_config::LiveConfig,
+        operator_requests::{ChangeRequester, QueuedChangeRequest},
+        planner_link::PlannerLink,
     },
     snapshot::Snapshot,
 };
@@ -252,15 +254,15 @@ impl Reconciler {
             execute,
             requester,
         } = queued;
-        let ChangeTarget {
-            node,
-            accepts_data_loss,
-        } = ChangeTarget::from_wire(&node);
+        let target = match &requester {
+            ChangeRequester::Local(_) => ChangeTarget::from_wire(&node),
+            ChangeRequester::Remote(_, forwarded) => forwarded.target(),
+        };
         let request = Request {
             operation,
-            node: node.to_owned(),
+            node: target.node.to_owned(),
             execute,
-            accepts_data_loss,
+            accepts_data_loss: target.accepts_data_loss,
             requester: requester.agent(self.handle.snapshot().about.id),
         };
 
