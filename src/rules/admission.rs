@@ -56,8 +56,8 @@
 //!
 //! # See also
 //!
-//! For ordinals, see [`PersistedOrdinals`]. The `mutants` module names each rule, so that tests can disable one at a
-//! time and show what breaks.
+//! For ordinals, see [`PersistedOrdinals`]. The test module `mutants` names each rule, and breaks one at a time to show
+//! that it is needed.
 
 mod absence_timers;
 mod address_order;
@@ -71,7 +71,6 @@ mod layout;
 mod majority;
 mod member_list;
 mod membership_change;
-mod mutants;
 mod operator_request;
 mod pinned;
 mod placement;
@@ -93,6 +92,8 @@ mod write_check;
 pub(crate) mod fixture;
 #[cfg(test)]
 mod model_check;
+#[cfg(test)]
+mod mutants;
 #[cfg(test)]
 mod property_tests;
 #[cfg(test)]

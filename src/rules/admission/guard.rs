@@ -1,7 +1,7 @@
 //! The guard that every membership change passes, whether a rule proposes it or an operator requests it.
 //!
 //! A *takeover* gives the ordinal of a voter that is down to an empty server. It is used with a *pinned placement*, in
-//! which data is found by its member's ordinal. `rules.has` is always true outside mutation tests.
+//! which data is found by its member's ordinal.
 
 use chronik_core::{bootstrap::ServerId, node::NodeId, shared_state::RepairCause};
 
@@ -10,7 +10,6 @@ use super::{
     empty_hosts::emptied_host,
     majority::{VoterTally, majority},
     membership_change::{Change, NamedMember, Removal},
-    mutants::Rule,
     pinned,
     placement::Holder,
     policy::{PolicyEvaluator, named_member},
@@ -73,7 +72,7 @@ fn check_new_voter(policy: &PolicyEvaluator<'_>) -> Result<(), MembershipWaitRea
     let VoterTally { up, voters } = policy.tally;
     let is_new_voter_up = false;
     let keeps_quorum = policy.tally.with_voter(is_new_voter_up).has_quorum();
-    if keeps_quorum || voters == 1 || !policy.rules.has(Rule::NewMajority) {
+    if keeps_quorum || voters == 1 {
         return Ok(());
     }
     Err(MembershipWaitReason::QuorumLost { up, voters })
@@ -324,7 +323,7 @@ fn check_can_spare_voter(
     policy: &PolicyEvaluator<'_>,
     id: &ServerId,
 ) -> Result<(), MembershipWaitReason> {
-    if policy.tally.voters <= 1 && policy.rules.has(Rule::Majority) {
+    if policy.tally.voters <= 1 {
         return Err(MembershipWaitReason::LastVoter);
     }
 
@@ -339,7 +338,6 @@ fn check_can_spare_voter(
     // quorum smaller. From an odd number, the same quorum would have to come from fewer voters.
     if let Some((down_id, down)) = policy.first_down(Some(id))
         && !policy.tally.is_even()
-        && policy.rules.has(Rule::NoLeaveWhileVoterDown)
     {
         let voter = named_member(down_id, down);
         return Err(MembershipWaitReason::VoterDown { voter });

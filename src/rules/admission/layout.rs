@@ -2,8 +2,6 @@
 //!
 //! Unlike repair, these changes remove a running member, so they are made only while every voter is up. A voter is
 //! moved to another zone in two steps, promotion first, so the cluster never has fewer voters than its target.
-//!
-//! `has` is always true outside mutation tests, which disable one rule at a time.
 
 use std::time::Duration;
 
@@ -15,7 +13,6 @@ use super::{
     guard,
     member_list::ClusterMemberEntry,
     membership_change::{Change, Removal},
-    mutants::LayoutRule,
     policy::{PolicyEvaluator, named_member},
 };
 
@@ -36,7 +33,7 @@ impl<'a> LayoutRules<'a> {
         let PolicyEvaluator {
             observation, facts, ..
         } = self.policy;
-        let is_healthy = self.policy.first_down(None).is_none() || !self.has(LayoutRule::AllUp);
+        let is_healthy = self.policy.first_down(None).is_none();
         let is_replicated =
             facts.lagging.is_empty() && facts.safeguards.replication_pending.is_none();
         let expects_termination = !facts.deadlines.is_empty();
@@ -62,10 +59,6 @@ impl<'a> LayoutRules<'a> {
         self.shrink()
     }
 
-    fn has(&self, rule: LayoutRule) -> bool {
-        self.policy.rules.disabled_layout != Some(rule)
-    }
-
     /// Proposes the removal of a surplus voter, once the agents of all voters ask for fewer. One agent's `--voters` is
     /// not enough, because it may be an old value during a rollout.
     fn shrink(&self) -> Option<Candidate> {
@@ -81,7 +74,7 @@ impl<'a> LayoutRules<'a> {
                 .and_then(|node| facts.layout.shrink_targets.get(&node));
             target.is_some_and(|target| *target < tally.voters)
         });
-        if !is_unanimous && self.has(LayoutRule::Unanimous) {
+        if !is_unanimous {
             return None;
         }
 
@@ -118,9 +111,8 @@ impl<'a> LayoutRules<'a> {
 
             // The first step is the learner's promotion. The candidate still names the voter that the second step
             // removes.
-            if self.has(LayoutRule::PromoteFirst) {
-                candidate.change = Change::Promote(named_member(learner_id, learner));
-            }
+            candidate.change = Change::Promote(named_member(learner_id, learner));
+
             // A move that helps the zones may still concentrate the voters on a host or in a datacenter.
             if guard::worsens_spread(&self.policy, voter.node, learner.node) {
                 candidate.wait = Timeout::Long(guard::WORSE_SPREAD);
@@ -196,7 +188,7 @@ impl<'a> LayoutRules<'a> {
         let (id, voter) = self.most_redundant_voter(facts.layout.leader)?;
 
         // With a difference of one, the move would only swap the roles of the two zones.
-        let min_difference = if self.has(LayoutRule::ZoneGap) { 2 } else { 1 };
+        let min_difference = 2;
         let in_old_zone = self.policy.voters_in_zone_of(voter.node);
         let in_new_zone = self.policy.voters_in_zone_of(Some(spare));
         (in_old_zone >= in_new_zone + min_difference).then_some((id, voter))

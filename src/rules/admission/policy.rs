@@ -11,7 +11,6 @@ use super::{
     majority::VoterTally,
     member_list::{ClusterMemberEntry, ObservedHealth},
     membership_change::{Change, JoiningServer, NamedMember, Removal, Step},
-    mutants::{Rule, Rules},
     policy_input::{Agent, AgentLiveness, AgentServerState, ClusterObservation},
     safeguards::Hold,
     wait_reason::MembershipWaitReason,
@@ -27,8 +26,6 @@ pub(super) struct PolicyEvaluator<'a> {
     pub(super) observation: &'a ClusterObservation,
     pub(super) timers: &'a AbsenceTimers,
     pub(super) now: Instant,
-    /// The rules in force. `rules.has` is always true outside mutation tests, which disable one rule at a time.
-    pub(super) rules: Rules,
     pub(super) tally: VoterTally,
     pub(super) facts: &'a Facts,
 }
@@ -43,16 +40,9 @@ impl<'a> PolicyEvaluator<'a> {
             observation,
             timers,
             now,
-            rules: Rules::ALL,
             tally: observation.tally(),
             facts: &observation.facts,
         }
-    }
-
-    /// Returns an evaluator that applies only `rules`, for mutation tests.
-    #[cfg(test)]
-    pub(super) fn with_rules(self, rules: Rules) -> Self {
-        Self { rules, ..self }
     }
 
     /// Returns the number of running voters in an agent's zone. Agents without a zone count as one zone.
@@ -79,17 +69,8 @@ impl<'a> PolicyEvaluator<'a> {
     /// Attaches a precondition to a membership change: the server must apply it only if the cluster's configuration
     /// version is still the one that was observed.
     pub(super) fn conditional_step(&self, change: Change) -> Step {
-        let on_version = if self.rules.has(Rule::Version) {
-            self.observation.list.version
-        } else {
-            None
-        };
+        let on_version = self.observation.list.version;
         Step { change, on_version }
-    }
-
-    /// Returns true if a majority of the voters counted in `tally` is up.
-    pub(super) fn has_quorum(&self, tally: VoterTally) -> bool {
-        tally.has_quorum() || !self.rules.has(Rule::Majority)
     }
 
     /// Checks that the cluster has the quorum that any membership change needs.
@@ -98,7 +79,7 @@ impl<'a> PolicyEvaluator<'a> {
     /// Fails if fewer than a majority of the voters are up.
     pub(super) fn check_quorum(&self) -> Result<(), MembershipWaitReason> {
         let VoterTally { up, voters } = self.tally;
-        if self.has_quorum(self.tally) {
+        if self.tally.has_quorum() {
             Ok(())
         } else {
             Err(MembershipWaitReason::QuorumLost { up, voters })
@@ -129,10 +110,7 @@ impl<'a> PolicyEvaluator<'a> {
         let others = || observation.voters().filter(|(id, _)| Some(*id) != except);
 
         let dead = others().find(|(_, voter)| observation.is_dead(voter));
-        if dead.is_some() || !self.rules.has(Rule::UnreachableIsDown) {
-            return dead;
-        }
-        others().find(|(_, voter)| !voter.is_up())
+        dead.or_else(|| others().find(|(_, voter)| !voter.is_up()))
     }
 
     /// Returns the first voter that has been added but has not yet started.
@@ -145,14 +123,12 @@ impl<'a> PolicyEvaluator<'a> {
     /// Returns true if unreachable voters do not block adding a voter: either the voter count is even or all voters are
     /// up.
     pub(super) fn may_grow(&self) -> bool {
-        self.tally.is_even()
-            || self.first_down(None).is_none()
-            || !self.rules.has(Rule::NoGrowthWhileVoterDown)
+        self.tally.is_even() || self.first_down(None).is_none()
     }
 
     /// Returns true if the voter count is below the configured maximum.
     pub(super) fn is_below_voter_limit(&self) -> bool {
-        self.tally.voters < self.observation.max_voters() || !self.rules.has(Rule::VoterLimit)
+        self.tally.voters < self.observation.max_voters()
     }
 
     /// Returns true if there are more voters than `--voters`.
@@ -236,15 +212,11 @@ impl<'a> PolicyEvaluator<'a> {
         let Some(timeout) = self.observation.settings.replace_failed else {
             return false;
         };
-        if !self.rules.has(Rule::DeadConfirmedByAll) {
-            return !voter.is_up();
-        }
-
         let Some(dead_since) = self.timers.dead_since(id) else {
             return false;
         };
-        let has_timed_out = self.now.saturating_duration_since(dead_since) >= timeout
-            || !self.rules.has(Rule::ReplaceTimeout);
+
+        let has_timed_out = self.now.saturating_duration_since(dead_since) >= timeout;
         self.observation.is_dead(voter) && has_timed_out
     }
 
@@ -305,9 +277,7 @@ impl<'a> PolicyEvaluator<'a> {
 
     /// Returns true if this learner is ready for promotion. Cluster-wide conditions are not checked.
     pub(super) fn is_promotable(&self, learner: &ClusterMemberEntry) -> bool {
-        let has_caught_up =
-            learner.seen == ObservedHealth::CaughtUp || !self.rules.has(Rule::CaughtUp);
-        has_caught_up
+        learner.seen == ObservedHealth::CaughtUp
             && self.facts.promotion_hold(learner.node).is_none()
             && self
                 .observation
@@ -354,11 +324,9 @@ impl<'a> PolicyEvaluator<'a> {
     }
 
     /// Returns a change for each waiting server that adds it: as a learner if the cluster supports learners, and
-    /// otherwise as a voter if that is safe. Only a mutation test, which disables `Rule::LearnerFirst`, gets both
-    /// changes.
+    /// otherwise as a voter if that is safe.
     pub(super) fn admissions(&self) -> Vec<Change> {
         let has_learners = self.observation.list.kind.has_learners();
-        let joins_as_voter = !has_learners || !self.rules.has(Rule::LearnerFirst);
 
         let mut changes = Vec::new();
         for (node, agent) in self.joiners() {
@@ -366,12 +334,11 @@ impl<'a> PolicyEvaluator<'a> {
             let Ok(joiner) = self.joining_server(node, agent) else {
                 continue;
             };
-            if joins_as_voter && self.check_can_add_voter().is_ok() {
-                changes.push(Change::AdmitVoter(joiner.clone()));
-            }
             // The guard checks later whether the server accepts another learner.
             if has_learners {
                 changes.push(Change::AdmitLearner(joiner));
+            } else if self.check_can_add_voter().is_ok() {
+                changes.push(Change::AdmitVoter(joiner));
             }
         }
         changes
@@ -412,7 +379,7 @@ impl<'a> PolicyEvaluator<'a> {
         // The new voter counts as down until its server has started.
         let is_new_voter_up = false;
         let keeps_quorum = self.tally.with_voter(is_new_voter_up).has_quorum();
-        if keeps_quorum || !self.rules.has(Rule::NewMajority) {
+        if keeps_quorum {
             return Ok(());
         }
 
@@ -443,9 +410,7 @@ impl<'a> PolicyEvaluator<'a> {
 
     /// Checks that no voter that was added earlier has yet to start.
     pub(super) fn check_all_started(&self) -> Result<(), MembershipWaitReason> {
-        if self.rules.has(Rule::OneAtATime)
-            && let Some((id, voter)) = self.first_not_started()
-        {
+        if let Some((id, voter)) = self.first_not_started() {
             return Err(self.not_started_reason(id, voter));
         }
         Ok(())
@@ -476,17 +441,12 @@ impl<'a> PolicyEvaluator<'a> {
         }
     }
 
-    /// Checks whether another learner can be added.
+    /// Checks whether another learner can be added. A server beyond the voter limit may still run as a learner.
     ///
     /// # Errors
     /// Returns the reason why the joining server must wait.
     pub(super) fn check_can_add_learner(&self) -> Result<(), MembershipWaitReason> {
         let kind = self.observation.list.kind;
-        // A server beyond the voter limit may still run as a learner, unless a mutation test has disabled that rule.
-        let has_all_voters = !self.is_below_voter_limit();
-        if has_all_voters && !self.rules.has(Rule::SurplusRunsAsLearner) {
-            return Err(self.voter_limit_reason());
-        }
 
         // Some servers, such as etcd, reject a new learner while a voter is down.
         if !kind.admits_beside_the_dead
@@ -504,7 +464,7 @@ impl<'a> PolicyEvaluator<'a> {
         }
 
         // Every slot is taken. Only a promotion frees one, and the voter limit may prevent that.
-        if has_all_voters {
+        if !self.is_below_voter_limit() {
             return Err(self.voter_limit_reason());
         }
         Err(MembershipWaitReason::LearnerFirst {
@@ -577,31 +537,14 @@ impl<'a> PolicyEvaluator<'a> {
     /// # Errors
     /// Returns the reason why the server must wait.
     pub(super) fn check_can_join(&self, agent: &Agent) -> Result<(), MembershipWaitReason> {
-        self.check_has_no_data(agent)?;
-        if !self.observation.settings.has_group_key && self.rules.has(Rule::GossipKeyRequired) {
+        check_has_no_data(agent)?;
+        if !self.observation.settings.has_group_key {
             return Err(MembershipWaitReason::NoGroupKey);
         }
-        if !agent.is_proven && self.rules.has(Rule::KeyProofRequired) {
+        if !agent.is_proven {
             return Err(MembershipWaitReason::NotProven);
         }
         self.check_address_unused(agent)
-    }
-
-    /// Checks that an agent's server is known to have no data.
-    ///
-    /// # Errors
-    /// Fails if the server has data, has been started, or is in an unknown state.
-    pub(super) fn check_has_no_data(&self, agent: &Agent) -> Result<(), MembershipWaitReason> {
-        match agent.server {
-            AgentServerState::Begun if self.rules.has(Rule::EmptyDataOnly) => {
-                Err(MembershipWaitReason::RemovedVoter)
-            }
-            AgentServerState::Unknown => Err(MembershipWaitReason::ServerUnknown),
-            AgentServerState::Begun
-            | AgentServerState::Empty
-            | AgentServerState::Waiting
-            | AgentServerState::Lost => Ok(()),
-        }
     }
 
     /// Checks that no existing member uses the address of an agent's server.
@@ -622,6 +565,18 @@ impl<'a> PolicyEvaluator<'a> {
         Err(MembershipWaitReason::AddressListed {
             member: named_member(id, member),
         })
+    }
+}
+
+/// Checks that an agent's server is known to have no data.
+///
+/// # Errors
+/// Fails if the server has data, has been started, or is in an unknown state.
+pub(super) fn check_has_no_data(agent: &Agent) -> Result<(), MembershipWaitReason> {
+    match agent.server {
+        AgentServerState::Begun => Err(MembershipWaitReason::RemovedVoter),
+        AgentServerState::Unknown => Err(MembershipWaitReason::ServerUnknown),
+        AgentServerState::Empty | AgentServerState::Waiting | AgentServerState::Lost => Ok(()),
     }
 }
 

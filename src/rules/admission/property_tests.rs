@@ -16,7 +16,7 @@ use super::{
     RequestEvaluation, Step,
     absence_timers::AbsenceTimers,
     fixture::{self, CHRONIK, ETCD, ZOOKEEPER, id, member},
-    mutants::{Rule, Rules},
+    mutants::{Mutant, Rule},
     policy::PolicyEvaluator,
 };
 use crate::admission::AgentServerState;
@@ -477,16 +477,15 @@ fn check_removal(
 }
 
 /// Returns every change that the rules allow after this history of observations.
-fn steps(history: &ObservationHistory, rules: Rules) -> Vec<Step> {
+fn steps(history: &ObservationHistory, disabled: Option<Rule>) -> Vec<Step> {
     let mut now = fixture::start();
     let mut timers = AbsenceTimers::default();
     for (observation, gap) in history {
         timers.observe(observation, now);
         now += *gap;
     }
-    PolicyEvaluator::new(&history.last().unwrap().0, &timers, now)
-        .with_rules(rules)
-        .allowed_steps()
+    let policy = PolicyEvaluator::new(&history.last().unwrap().0, &timers, now);
+    Mutant { policy, disabled }.allowed_steps()
 }
 
 proptest! {
@@ -495,7 +494,7 @@ proptest! {
     #[test]
     fn every_candidate_step_is_safe_and_first_is_chosen(seed: u64) {
         let history = history(seed);
-        let all = steps(&history, Rules::ALL);
+        let all = steps(&history, None);
         for step in &all {
             prop_assert_eq!(check_step(&history, step), Ok(()), "{:?}", step);
         }
@@ -545,57 +544,60 @@ proptest! {
     }
 }
 
-/// The kind of test that fails when a rule is disabled.
-#[derive(PartialEq, Eq)]
-enum DetectingTest {
-    /// The model check in `model_check/cases`.
-    ModelCheck,
-    /// The property tests in this file.
-    Property,
-    /// Both the model check and the property tests.
-    Both,
-}
+/// Returns the properties that fail when a rule is disabled. There are none if only the model check detects that.
+fn expected_violations(rule: Rule) -> &'static [&'static str] {
+    const EVEN_COUNT: &str = "the voter count must not become even while a voter is down";
+    const OTHER_VOTER_DOWN: &str = "with an odd voter count, every other voter must be up";
+    const NO_REPLACEMENT: &str = "an odd voter count needs a replacement";
+    const TOO_EARLY: &str = "--replace-failed must have expired";
 
-fn detected_by(rule: Rule) -> DetectingTest {
     match rule {
-        Rule::SurplusRunsAsLearner | Rule::ShrinkEvenCount | Rule::RemoveNeverStarted => {
-            DetectingTest::ModelCheck
+        Rule::SurplusRunsAsLearner
+        | Rule::ShrinkEvenCount
+        | Rule::FullStrength
+        | Rule::RemoveNeverStarted => &[],
+        Rule::Majority | Rule::NewMajority => &["a majority of the new configuration must be up"],
+        Rule::LearnerFirst => &["must join as a learner first"],
+        Rule::CaughtUp => &["must be caught up"],
+        Rule::NoGrowthWhileVoterDown => &[EVEN_COUNT],
+        Rule::UnreachableIsDown => &[
+            EVEN_COUNT,
+            OTHER_VOTER_DOWN,
+            "this server rejects learners while a voter is down",
+        ],
+        Rule::OneAtATime => &["voters must be added one at a time"],
+        Rule::VoterLimit => &["the voter count must not exceed --voters"],
+        Rule::EmptyDataOnly => &["a joining server must have no data"],
+        Rule::GossipKeyRequired | Rule::KeyProofRequired => {
+            &["the agent must prove the gossip key"]
         }
-        Rule::OneAtATime
-        | Rule::GossipKeyRequired
-        | Rule::KeyProofRequired
-        | Rule::DeadConfirmedByAll
-        | Rule::ReplaceTimeout
-        | Rule::JoinerBeforeRemoval
-        | Rule::StartupGrace => DetectingTest::Property,
-        Rule::Majority
-        | Rule::LearnerFirst
-        | Rule::CaughtUp
-        | Rule::NoGrowthWhileVoterDown
-        | Rule::UnreachableIsDown
-        | Rule::NewMajority
-        | Rule::VoterLimit
-        | Rule::EmptyDataOnly
-        | Rule::LearnerBeforeRemoval
-        | Rule::NoLeaveWhileVoterDown
-        | Rule::Version => DetectingTest::Both,
+        Rule::DeadConfirmedByAll => &["the voter must be dead", TOO_EARLY],
+        Rule::ReplaceTimeout => &[TOO_EARLY],
+        Rule::LearnerBeforeRemoval => &[NO_REPLACEMENT, "the swap must be atomic"],
+        Rule::JoinerBeforeRemoval => &[NO_REPLACEMENT],
+        Rule::StartupGrace => {
+            &["the member must have been down for two minutes, or an emptied learner for 30 s"]
+        }
+        Rule::NoLeaveWhileVoterDown => &[OTHER_VOTER_DOWN],
+        Rule::Version => &["a step must be conditional on the observed version"],
     }
 }
 
 #[test]
 fn disabling_a_safety_rule_allows_an_unsafe_step() {
-    for rule in Rule::ALL
-        .iter()
-        .copied()
-        .filter(|rule| detected_by(*rule) != DetectingTest::ModelCheck)
-    {
-        let is_detected = (0..20_000).any(|seed| {
-            let history = history(seed);
-            steps(&history, Rules::without(rule))
-                .iter()
-                .any(|step| check_step(&history, step).is_err())
-        });
-        assert!(is_detected, "disabling {rule:?} allowed no unsafe step");
+    for &rule in Rule::ALL {
+        for &violation in expected_violations(rule) {
+            let is_detected = (0..20_000).any(|seed| {
+                let history = history(seed);
+                steps(&history, Some(rule))
+                    .iter()
+                    .any(|step| check_step(&history, step) == Err(violation))
+            });
+            assert!(
+                is_detected,
+                "disabling {rule:?} did not violate: {violation}"
+            );
+        }
     }
 }
 
@@ -605,7 +607,7 @@ fn generator_covers_every_server_kind_and_change() {
     let mut met: Vec<(ReconfigCapabilities, std::mem::Discriminant<Change>)> = Vec::new();
     for seed in 0..20_000 {
         let history = history(seed);
-        for step in steps(&history, Rules::ALL) {
+        for step in steps(&history, None) {
             let entry = (history[0].0.list.kind, std::mem::discriminant(&step.change));
             if !met.contains(&entry) {
                 met.push(entry);

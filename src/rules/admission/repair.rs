@@ -1,7 +1,7 @@
 //! Proposes the removal of members that do not work or that leave. The rules for growth then add the replacement.
 //!
 //! A *spare* is a learner that is ready for promotion. A voter is *dead* if it is down and the agents of all live
-//! voters see its agent as absent. `rules.has` is always true outside mutation tests, which disable one rule at a time.
+//! voters see its agent as absent.
 
 use std::time::Duration;
 
@@ -13,7 +13,6 @@ use super::{
     majority::VoterTally,
     member_list::ClusterMemberEntry,
     membership_change::{Change, Removal},
-    mutants::{RepairRule, Rule},
     policy::{PolicyEvaluator, STARTUP_TIMEOUT, named_member},
     policy_input::{AbsenceReason, Agent, AgentLiveness},
     wait_reason::MembershipWaitReason,
@@ -112,21 +111,19 @@ impl RepairRules<'_> {
         let Some(down_since) = policy.timers.not_up_since(id) else {
             return false;
         };
-        let timeout = if !policy.rules.has(Rule::StartupGrace) {
-            Duration::ZERO
-        } else if empty_hosts::host_of_emptied_learner(policy, member).is_some() {
+        let timeout = if empty_hosts::host_of_emptied_learner(policy, member).is_some() {
             DATA_LOST_TIMEOUT
         } else {
             STARTUP_TIMEOUT
         };
-        policy.now >= down_since + timeout && policy.rules.has(Rule::RemoveNeverStarted)
+        policy.now >= down_since + timeout
     }
 
     /// Returns why a voter needs repair, or `None` if it is up or the evidence is incomplete. The result is also `None`
     /// without a quorum, and if repair is disabled by `--replace-failed never` or by the lack of a gossip key.
     pub(super) fn cause(&self, id: &ServerId, voter: &ClusterMemberEntry) -> Option<RepairCause> {
         let policy = &self.policy;
-        if voter.is_up() || !policy.has_quorum(policy.tally) || !policy.is_repair_enabled() {
+        if voter.is_up() || !policy.tally.has_quorum() || !policy.is_repair_enabled() {
             return None;
         }
         // A live agent on the voter's host reports an empty server in its place.
@@ -225,10 +222,10 @@ impl RepairRules<'_> {
         // case its removal makes the quorum smaller. A spare in `replacement` is then left to the rules for growth.
         // Otherwise it is promoted in the same change, if the server can do that.
         let shrinks = is_surplus || (is_overdue && is_even);
-        let swap = if !shrinks && policy.rules.has(Rule::LearnerBeforeRemoval) {
-            policy.swap(id, voter)
-        } else {
+        let swap = if shrinks {
             None
+        } else {
+            policy.swap(id, voter)
         };
 
         Ok(Candidate {
@@ -355,10 +352,7 @@ impl RepairRules<'_> {
         cause: RepairCause,
     ) -> Result<(Option<String>, Timeout), &'static str> {
         let PolicyEvaluator {
-            observation,
-            rules,
-            tally,
-            ..
+            observation, tally, ..
         } = self.policy;
         // A voter that has lost its data cannot come back, so it gets the short wait if a server can join in its place.
         if let Some(agent) = self.successor_of_emptied(voter) {
@@ -369,25 +363,19 @@ impl RepairRules<'_> {
         // quorum smaller. And if another, running voter is about to be terminated, the removal lets that one leave in
         // time.
         let is_dead = observation.is_dead(voter);
-        let lowers_quorum = is_dead && tally.is_even() && rules.has(Rule::ShrinkEvenCount);
+        let lowers_quorum = is_dead && tally.is_even();
         let helps_by_itself = lowers_quorum || self.policy.deadline().is_some();
 
-        // Any other removal needs a successor. A mutation test can disable that rule, but only for the case in which no
-        // successor could run as a learner before the removal (`must_remove_first`).
-        let is_successor_rule_disabled = rules.disabled_repair == Some(RepairRule::Replacement)
-            || !rules.has(Rule::JoinerBeforeRemoval);
-        let may_lack_successor =
-            helps_by_itself || (is_successor_rule_disabled && self.must_remove_first());
+        // Any other removal needs a successor.
         let successor = self.successor(voter).map(|agent| agent.name.clone());
-        if successor.is_none() && !may_lack_successor {
+        if successor.is_none() && !helps_by_itself {
             return Err(self.explain_missing_successor());
         }
 
         // The removal waits for the long timeout, with two exceptions. The wait is short for a terminated instance, if
         // it is the only fault or the removal helps by itself. The wait is extended for a voter on a live host, if it
         // is not the only fault and the removal does not help by itself.
-        let is_only_fault = self.is_otherwise_complete(id)
-            || rules.disabled_repair == Some(RepairRule::FullStrength);
+        let is_only_fault = self.is_otherwise_complete(id);
         let wait = if is_only_fault || helps_by_itself {
             if cause == RepairCause::InstanceTerminated {
                 Timeout::Short(TERMINATED_TIMEOUT)
@@ -494,7 +482,7 @@ impl RepairRules<'_> {
     /// Returns true if a waiting server cannot run as a learner while the voter is down, and none is catching up.
     fn must_remove_first(&self) -> bool {
         let kind = self.policy.observation.list.kind;
-        if !kind.has_learners() || !self.policy.rules.has(Rule::LearnerBeforeRemoval) {
+        if !kind.has_learners() {
             return true;
         }
         !kind.admits_beside_the_dead && self.policy.viable_learners().next().is_none()

@@ -18,7 +18,7 @@ use super::{
     operator_request::{
         Note, OperatorRequest, OperatorRequestRefused, Plan, PlannedStep, RequestEvaluation,
     },
-    policy::{PolicyEvaluator, named_member},
+    policy::{PolicyEvaluator, check_has_no_data, named_member},
     policy_input::{Agent, AgentServerState},
     wait_reason::MembershipWaitReason,
 };
@@ -126,7 +126,7 @@ impl<'a> RequestPlanner<'a> {
     /// Checks that an agent's server may be added on request. Unlike an automatic addition, that needs no gossip key.
     fn check_can_join(&self, agent: &Agent) -> Result<(), MembershipWaitReason> {
         self.policy.check_quorum()?;
-        self.policy.check_has_no_data(agent)?;
+        check_has_no_data(agent)?;
         self.policy.check_address_unused(agent)?;
         if self.policy.observation.settings.has_group_key && !agent.is_proven {
             return Err(MembershipWaitReason::NotProven);

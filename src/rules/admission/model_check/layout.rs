@@ -11,11 +11,11 @@ use chronik_core::shared_state::RepairCause;
 
 use crate::admission::{
     AgentServerState, Change, ClusterObservation, Facts, Handover, LayoutInputs, ObservedHealth,
-    OperatorRequest, ReconfigCapabilities, RequestEvaluation,
+    OperatorRequest, ReconfigCapabilities, Removal, RequestEvaluation,
     absence_timers::AbsenceTimers,
     candidate::Candidate,
     fixture::{self, CHRONIK, ETCD, ZOOKEEPER, id, member, member_entry},
-    mutants::{LayoutRule, Rule, Rules},
+    mutants,
     policy::PolicyEvaluator,
     request_planner::RequestPlanner,
     succession,
@@ -36,6 +36,19 @@ struct State {
     servers: Vec<Server>,
     down: Option<usize>,
     handover: Option<Handover>,
+}
+
+/// A safety rule of layout changes that the model check breaks, to show that it is needed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum LayoutRule {
+    /// Every voter is up.
+    AllUp,
+    /// The cluster shrinks only if every voter's agent asks for it. During a rollout, the leader's value may be old.
+    Unanimous,
+    /// A voter moves only to a zone with at least two voters fewer.
+    ZoneGap,
+    /// The learner is promoted before the voter that it replaces is removed.
+    PromoteFirst,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -117,7 +130,8 @@ impl Model {
 
     /// Returns the states that the rules, the departures and a starting server lead to.
     fn steps(&self, state: &State) -> Vec<State> {
-        let ((mut observation, inputs), now) = (self.observe(state), fixture::start());
+        let (mut observation, inputs) = self.observe(state);
+        let now = fixture::start();
         let mut timers = AbsenceTimers::default();
         timers.observe(&observation, now);
         observation.facts = Facts {
@@ -125,13 +139,8 @@ impl Model {
             handover: state.handover.clone(),
             ..Facts::default()
         };
-        let mut policy = PolicyEvaluator::new(&observation, &timers, now);
-        // The guard has its own form of this rule.
-        if self.disabled == Some(LayoutRule::AllUp) {
-            policy.rules = Rules::without(Rule::NoLeaveWhileVoterDown);
-        }
-        policy.rules.disabled_layout = self.disabled;
-        let mut candidates = policy.candidates().into_iter();
+        let policy = PolicyEvaluator::new(&observation, &timers, now);
+        let mut candidates = self.candidates(policy).into_iter();
         let chosen = candidates.find(|it| it.cause().is_none_or(RepairCause::is_layout_change));
         let mut next = State {
             handover: None,
@@ -173,6 +182,28 @@ impl Model {
             next
         };
         updates.into_iter().map(apply).collect()
+    }
+
+    /// Returns the changes that the rules propose, less the one that is disabled.
+    fn candidates(&self, policy: PolicyEvaluator<'_>) -> Vec<Candidate> {
+        let mut facts = policy.facts.clone();
+        match self.disabled {
+            None => return policy.candidates(),
+            // This also deceives the guard, which has its own form of the rule.
+            Some(LayoutRule::AllUp) => return mutants::with_voters_up(policy, |_| true),
+            Some(LayoutRule::PromoteFirst) => {
+                return policy.candidates().into_iter().map(remove_first).collect();
+            }
+            Some(LayoutRule::Unanimous) => {
+                for target in facts.layout.shrink_targets.values_mut() {
+                    *target = self.target.into();
+                }
+            }
+            Some(LayoutRule::ZoneGap) => widen_zone_gaps(policy, &mut facts.layout),
+        }
+
+        let facts = &facts;
+        PolicyEvaluator { facts, ..policy }.candidates()
     }
 
     /// Returns the server that `change` affects, and its new condition. A removed server rejoins unless it is leaving.
@@ -219,7 +250,8 @@ impl Model {
         let size = |state: &State| voters(state).count();
         let tolerated =
             |state: &State| ((size(state) - 1) / 2).checked_sub(state.down.iter().count());
-        let (mut seen, mut queue) = (BTreeSet::new(), vec![self.initial()]);
+        let mut seen = BTreeSet::new();
+        let mut queue = vec![self.initial()];
         while let Some(state) = queue.pop() {
             if !seen.insert(state.clone()) {
                 continue;
@@ -248,7 +280,8 @@ impl Model {
 
     /// Returns the voters' zones in every final state without faults, or `None` if the changes can go on forever.
     fn outcomes(&self) -> Option<BTreeSet<String>> {
-        let (mut states, mut outcomes) = (BTreeSet::from([self.initial()]), BTreeSet::new());
+        let mut states = BTreeSet::from([self.initial()]);
+        let mut outcomes = BTreeSet::new();
         for _ in 0..50 {
             for state in std::mem::take(&mut states) {
                 let next = self.steps(&state);
@@ -271,6 +304,28 @@ impl Model {
             Some([expected.to_owned()].into()),
             "{self:?}"
         );
+    }
+}
+
+/// Begins a move between zones with the removal of the old voter.
+fn remove_first(mut candidate: Candidate) -> Candidate {
+    if let (Change::Promote(_), Some((voter, _))) = (&candidate.change, &candidate.removes) {
+        candidate.change = Change::Remove(voter.clone(), Removal::Asked);
+    }
+    candidate
+}
+
+/// Shows a server without a vote in an empty zone, if its own has even one voter fewer than another.
+fn widen_zone_gaps(policy: PolicyEvaluator<'_>, layout: &mut LayoutInputs) {
+    let voters_beside = |node| policy.voters_in_zone_of(Some(node));
+    let most = layout.zones.keys().copied().map(voters_beside).max();
+
+    for (&node, zone) in &mut layout.zones {
+        let member = policy.observation.member_of(node);
+        let is_voter = member.is_some_and(|(_, member)| member.is_voter);
+        if !is_voter && Some(voters_beside(node)) < most {
+            *zone = "empty".to_owned();
+        }
     }
 }
 

@@ -1,6 +1,6 @@
 //! Parameters of a bounded model: the number of servers, the possible faults, and the rule to disable.
 
-use crate::admission::mutants::{RepairRule, Rule, Rules};
+use crate::admission::mutants::Rule;
 
 /// A way in which a voter can fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,7 +29,6 @@ pub(super) enum CallerGuarantee {
 pub(super) enum DisabledSafetyRule {
     Nothing,
     Rule(Rule),
-    Repair(RepairRule),
     CallerGuarantee(CallerGuarantee),
 }
 
@@ -104,15 +103,10 @@ impl Instance {
         }
     }
 
-    pub(super) fn rules(&self) -> Rules {
+    pub(super) fn disabled_rule(&self) -> Option<Rule> {
         match self.disabled {
-            DisabledSafetyRule::Rule(rule) => Rules::without(rule),
-            DisabledSafetyRule::Repair(rule) => {
-                let mut rules = Rules::ALL;
-                rules.disabled_repair = Some(rule);
-                rules
-            }
-            DisabledSafetyRule::Nothing | DisabledSafetyRule::CallerGuarantee(_) => Rules::ALL,
+            DisabledSafetyRule::Rule(rule) => Some(rule),
+            DisabledSafetyRule::Nothing | DisabledSafetyRule::CallerGuarantee(_) => None,
         }
     }
 

@@ -8,7 +8,7 @@ use crate::admission::{
     AgentServerState, Change,
     absence_timers::AbsenceTimers,
     fixture::{self, CHRONIK, ETCD, ZOOKEEPER, id, mark_down},
-    mutants::{RepairRule, Rule, Rules},
+    mutants::{Mutant, Rule},
     policy::PolicyEvaluator,
 };
 
@@ -67,7 +67,7 @@ fn bad_rollout_removes_at_most_one_voter_before_its_replacement_votes() {
         [4, 5, 4]
     );
     assert_eq!(
-        min_voters_in_bad_rollout(2, DisabledSafetyRule::Repair(RepairRule::FullStrength)),
+        min_voters_in_bad_rollout(2, DisabledSafetyRule::Rule(Rule::FullStrength)),
         [3, 5, 4]
     );
 }
@@ -79,14 +79,14 @@ fn crashed_voter_stays_if_nothing_can_replace_it() {
         [5, 5, 5]
     );
     assert_eq!(
-        min_voters_in_bad_rollout(0, DisabledSafetyRule::Repair(RepairRule::Replacement)),
+        min_voters_in_bad_rollout(0, DisabledSafetyRule::Rule(Rule::JoinerBeforeRemoval)),
         [4, 5, 4]
     );
 }
 
 /// Returns true if some cluster of up to six voters allows a repair while no majority has its data. The remaining
 /// voters might then lack an acknowledged write.
-fn repairs_without_majority(rules: Rules) -> bool {
+fn repairs_without_majority(disabled: Option<Rule>) -> bool {
     let sizes = [ETCD, ZOOKEEPER, CHRONIK]
         .into_iter()
         .flat_map(|kind| (1..=6).map(move |voters| (kind, voters)));
@@ -98,9 +98,8 @@ fn repairs_without_majority(rules: Rules) -> bool {
                 observation.agents.get_mut(&id(server)).unwrap().server = AgentServerState::Lost;
             }
             let timers = AbsenceTimers::default();
-            let policy =
-                PolicyEvaluator::new(&observation, &timers, fixture::start()).with_rules(rules);
-            let steps = policy.candidates();
+            let policy = PolicyEvaluator::new(&observation, &timers, fixture::start());
+            let steps = Mutant { policy, disabled }.candidates();
             assert!(
                 steps
                     .iter()
@@ -113,6 +112,6 @@ fn repairs_without_majority(rules: Rules) -> bool {
 
 #[test]
 fn repair_needs_a_majority_with_data() {
-    assert!(!repairs_without_majority(Rules::ALL));
-    assert!(repairs_without_majority(Rules::without(Rule::Majority)));
+    assert!(!repairs_without_majority(None));
+    assert!(repairs_without_majority(Some(Rule::Majority)));
 }

@@ -12,6 +12,7 @@ use crate::admission::{
     Change, Facts, ReconfigCapabilities, RepairInputs, Step, Timeout,
     fixture::{self, id, member},
     majority::majority,
+    mutants::Mutant,
     policy::PolicyEvaluator,
 };
 
@@ -312,15 +313,16 @@ impl<'a> AdmissionModel<'a> {
             let observation = policy_adapter::build_observation(view, self.instance, kind, version);
             let (timers, now) =
                 policy_adapter::build_timers(view, self.instance, kind, self.start, is_fresh);
-            let policy =
-                PolicyEvaluator::new(&observation, &timers, now).with_rules(self.instance.rules());
+            let policy = PolicyEvaluator::new(&observation, &timers, now);
+            let disabled = self.instance.disabled_rule();
+            let rules = Mutant { policy, disabled };
             match self.instance.steps {
-                ExploredChanges::All { .. } => steps.extend(policy.allowed_steps()),
+                ExploredChanges::All { .. } => steps.extend(rules.allowed_steps()),
                 ExploredChanges::First { .. } => {
-                    steps.extend(policy.allowed_steps().into_iter().next())
+                    steps.extend(rules.allowed_steps().into_iter().next())
                 }
             }
-            if self.instance.repairs && policy.allowed_steps().is_empty() {
+            if self.instance.repairs && rules.allowed_steps().is_empty() {
                 // The cloud may report any instance as terminated, even one whose volume later returns.
                 let terminated = policy.observation.agents.keys().copied().collect();
                 for inputs in [
@@ -340,17 +342,17 @@ impl<'a> AdmissionModel<'a> {
                         rebuildable,
                         ..Facts::default()
                     };
-                    let mut allowed = PolicyEvaluator {
+                    let policy = PolicyEvaluator {
                         facts: &facts,
                         ..policy
-                    }
-                    .candidates();
+                    };
+                    let mut allowed = Mutant { policy, disabled }.candidates();
                     allowed.retain(|it| {
                         self.instance.outlasts_rollout || it.wait != Timeout::Extended
                     });
                     let allowed = allowed
                         .into_iter()
-                        .map(|it| policy.conditional_step(it.change));
+                        .map(|it| rules.conditional_step(it.change));
                     let new: Vec<_> = allowed.filter(|step| !steps.contains(step)).collect();
                     steps.extend(new);
                 }
