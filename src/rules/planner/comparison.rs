@@ -105,18 +105,6 @@ pub(super) struct Subject {
     pub(super) applied: Option<u64>,
 }
 
-/// A rule that the simulation disables, to show that its checks notice.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Rule {
-    SameCompaction,
-    SomeKey,
-    CaughtUp,
-    Confirmation,
-    LatestRevision,
-    CommonRevision,
-    KeptDifference,
-}
-
 /// Runs the passes, and keeps their last result.
 #[derive(Debug, Default)]
 pub(super) struct Comparator {
@@ -132,7 +120,6 @@ pub(super) struct Comparator {
     passes: u32,
     /// The time before which no pass starts, because the earlier ones gave no complete result.
     retry_at: Option<Instant>,
-    disabled: Option<Rule>,
 }
 
 /// A pass that may show a difference.
@@ -205,9 +192,7 @@ impl Comparator {
     fn pin_required_index(&mut self, local_index: Option<u64>) -> Option<u64> {
         let pass = self.unconfirmed.as_mut()?;
         let local_index = local_index?;
-        let required = *pass.index.get_or_insert(local_index);
-
-        self.has(Rule::CaughtUp).then_some(required)
+        Some(*pass.index.get_or_insert(local_index))
     }
 
     /// Notes the members at the start of a pass and which of them have applied the log up to `required_index`, and
@@ -245,7 +230,7 @@ impl Comparator {
     /// cluster, the other members may never have the local server's latest one.
     fn common_revision(&self) -> Option<u64> {
         let hashes = &self.unconfirmed.as_ref()?.hashes;
-        if hashes.is_quiet || !self.has(Rule::CommonRevision) {
+        if hashes.is_quiet {
             return None;
         }
 
@@ -331,12 +316,11 @@ impl Comparator {
         // After three passes with the same hashes, the cluster counts as idle: the log advanced but nothing was
         // written, so all members must be at the same revision. Two passes are not enough, because the first one did
         // not wait for lagging members.
-        let is_second_repeat = is_repeat && previous.as_ref().is_some_and(|pass| pass.is_repeat);
-        let is_idle = is_second_repeat && self.has(Rule::LatestRevision);
+        let is_idle = is_repeat && previous.as_ref().is_some_and(|pass| pass.is_repeat);
 
         let caught_up_if_idle = is_idle.then_some(caught_up);
-        let groups = self.groups(hashes, caught_up_if_idle);
-        let is_conclusive = is_idle || self.is_conclusive(hashes, &groups, previous.as_ref());
+        let groups = group_members(hashes, caught_up_if_idle);
+        let is_conclusive = is_idle || is_conclusive(hashes, &groups, previous.as_ref());
 
         // Back off before the next pass. The first inconclusive passes skip this, and it is reset by a result that covers
         // every member, or by a new member or role.
@@ -358,28 +342,6 @@ impl Comparator {
             is_repeat,
             index: None,
         });
-    }
-
-    /// Returns true if a pass in a cluster that is not known to be idle needs no further pass. Agreement is conclusive
-    /// if all members were at the same revision. A difference is conclusive if `previous` found the same groups, unless
-    /// the members were at different revisions although nothing was written during the pass.
-    fn is_conclusive(
-        &self,
-        hashes: &Hashes,
-        groups: &[BTreeSet<ServerId>],
-        previous: Option<&UnconfirmedPass>,
-    ) -> bool {
-        // A member at another revision may only lag, or may have lost or repeated a write.
-        let has_difference = groups.len() > 1;
-        if !has_difference {
-            return hashes.are_at_same_revision();
-        }
-        if hashes.is_quiet && !hashes.are_at_same_revision() {
-            return false;
-        }
-
-        let is_confirmed = previous.is_some_and(|pass| pass.groups == groups);
-        is_confirmed || !self.has(Rule::Confirmation)
     }
 
     /// Makes `groups` the result, unless they hold fewer than two members or would hide a known difference.
@@ -409,7 +371,7 @@ impl Comparator {
         }
 
         // A known difference does not end because a member could not be hashed.
-        if self.would_hide_difference(&result, round) && self.has(Rule::KeptDifference) {
+        if self.would_hide_difference(&result, round) {
             return;
         }
 
@@ -433,67 +395,80 @@ impl Comparator {
         let known_groups = last.among(|id| round.members.contains_key(id));
         known_groups.len() > 1 && known_groups.iter().flatten().any(|id| !new.covers(id))
     }
+}
 
-    /// Returns the members whose hashes are comparable, in one group for each version of the data. The result is empty
-    /// if no member is comparable, or if unequal hashes would prove nothing.
-    ///
-    /// `caught_up_if_idle` is `None` unless the cluster is known to be idle. It then holds the members that have
-    /// applied all log entries which the previous pass saw, so that lag cannot explain a revision that they lack.
-    fn groups(
-        &self,
-        hashes: &Hashes,
-        caught_up_if_idle: Option<&BTreeSet<ServerId>>,
-    ) -> Vec<BTreeSet<ServerId>> {
-        let mut comparable = Vec::new();
-        for (id, hash) in &hashes.members {
-            let is_comparable = match caught_up_if_idle {
-                // In an idle cluster, a member is left out only if it lacks the revision and may merely lag.
-                Some(caught_up) => hash.latest >= hashes.revision || caught_up.contains(id),
-                // Otherwise, only hashes of the requested revision can be compared.
-                None => hash.revision == hashes.revision,
-            };
-            if is_comparable {
-                comparable.push((id, hash));
-            }
-        }
+/// Returns true if a pass in a cluster that is not known to be idle needs no further pass. Agreement is conclusive
+/// if all members were at the same revision. A difference is conclusive if `previous` found the same groups, unless
+/// the members were at different revisions although nothing was written during the pass.
+fn is_conclusive(
+    hashes: &Hashes,
+    groups: &[BTreeSet<ServerId>],
+    previous: Option<&UnconfirmedPass>,
+) -> bool {
+    // A member at another revision may only lag, or may have lost or repeated a write.
+    let has_difference = groups.len() > 1;
+    if !has_difference {
+        return hashes.are_at_same_revision();
+    }
+    if hashes.is_quiet && !hashes.are_at_same_revision() {
+        return false;
+    }
 
-        // A compaction changes the hash, so only the members with the most frequent compaction point are compared. In a
-        // tie, the point of the member with the highest id among the tied ones is used.
-        let compactions = Vec::from_iter(comparable.iter().map(|(_, hash)| hash.compacted));
-        let Some(common_compaction) = most_frequent(&compactions) else {
-            return Vec::new();
+    previous.is_some_and(|pass| pass.groups == groups)
+}
+
+/// Returns the members whose hashes are comparable, in one group for each version of the data. The result is empty
+/// if no member is comparable, or if unequal hashes would prove nothing.
+///
+/// `caught_up_if_idle` is `None` unless the cluster is known to be idle. It then holds the members that have
+/// applied all log entries which the previous pass saw, so that lag cannot explain a revision that they lack.
+fn group_members(
+    hashes: &Hashes,
+    caught_up_if_idle: Option<&BTreeSet<ServerId>>,
+) -> Vec<BTreeSet<ServerId>> {
+    let mut comparable = Vec::new();
+    for (id, hash) in &hashes.members {
+        let is_comparable = match caught_up_if_idle {
+            // In an idle cluster, a member is left out only if it lacks the revision and may merely lag.
+            Some(caught_up) => hash.latest >= hashes.revision || caught_up.contains(id),
+            // Otherwise, only hashes of the requested revision can be compared.
+            None => hash.revision == hashes.revision,
         };
-        if self.has(Rule::SameCompaction) {
-            comparable.retain(|(_, hash)| hash.compacted == common_compaction);
+        if is_comparable {
+            comparable.push((id, hash));
         }
+    }
 
-        // In an idle cluster, another latest revision is a difference too.
-        let is_idle = caught_up_if_idle.is_some();
-        let mut groups = BTreeMap::<_, BTreeSet<_>>::new();
-        for (id, hash) in comparable {
-            let latest = is_idle.then_some(hash.latest);
-            groups
-                .entry((hash.value, latest))
-                .or_default()
-                .insert(id.clone());
-        }
+    // A compaction changes the hash, so only the members with the most frequent compaction point are compared. In a
+    // tie, the point of the member with the highest id among the tied ones is used.
+    let compactions = Vec::from_iter(comparable.iter().map(|(_, hash)| hash.compacted));
+    let Some(common_compaction) = most_frequent(&compactions) else {
+        return Vec::new();
+    };
+    comparable.retain(|(_, hash)| hash.compacted == common_compaction);
 
-        // If no key exists, etcd's hash also covers what a compaction has yet to delete, and what only some versions
-        // delete. After a compaction, unequal hashes then prove no difference.
-        let is_unreliable = !hashes.has_keys && common_compaction > 0 && self.has(Rule::SomeKey);
-        if groups.len() > 1 && is_unreliable {
-            return Vec::new();
-        }
-
-        // Sorted by their members, the groups of two passes can be compared although the hashes have changed.
-        let mut groups = Vec::from_iter(groups.into_values());
-        groups.sort();
+    // In an idle cluster, another latest revision is a difference too.
+    let is_idle = caught_up_if_idle.is_some();
+    let mut groups = BTreeMap::<_, BTreeSet<_>>::new();
+    for (id, hash) in comparable {
+        let latest = is_idle.then_some(hash.latest);
         groups
+            .entry((hash.value, latest))
+            .or_default()
+            .insert(id.clone());
     }
 
-    fn has(&self, rule: Rule) -> bool {
-        self.disabled != Some(rule)
+    // If no key exists, etcd's hash also covers what a compaction has yet to delete, and what only some versions
+    // delete. After a compaction, unequal hashes then prove no difference.
+    let is_unreliable = !hashes.has_keys && common_compaction > 0;
+    if groups.len() > 1 && is_unreliable {
+        return Vec::new();
     }
+
+    // Sorted by their members, the groups of two passes can be compared although the hashes have changed.
+    let mut groups = Vec::from_iter(groups.into_values());
+    groups.sort();
+    groups
 }
 
 /// Returns the value that occurs most often, or `None` if there are no values. Of several equally frequent values, it

@@ -145,15 +145,71 @@ impl World {
     }
 }
 
+/// A rule that the simulation breaks, to show that its checks notice.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Rule {
+    SameCompaction,
+    SomeKey,
+    CaughtUp,
+    Confirmation,
+    LatestRevision,
+    CommonRevision,
+    KeptDifference,
+}
+
+/// Advances a comparator that lacks `rule`, by falsifying what that rule reads or discarding what it returns.
+fn advance_without(
+    rule: Rule,
+    comparator: &mut Comparator,
+    mut round: Round<'_>,
+) -> Option<HashRequest> {
+    let mut hashes = round.hashes.cloned();
+    match (rule, &mut hashes) {
+        (Rule::SameCompaction, Some(hashes)) => {
+            let latest = hashes.members.values().map(|hash| hash.compacted).max();
+            for hash in hashes.members.values_mut() {
+                hash.compacted = latest.unwrap_or_default();
+            }
+        }
+        (Rule::SomeKey, Some(hashes)) => hashes.has_keys = true,
+        (Rule::CaughtUp, _) => {
+            for subject in round.members.values_mut() {
+                subject.applied = Some(u64::MAX);
+            }
+        }
+        // The previous pass seems to have found the same groups.
+        (Rule::Confirmation, Some(hashes)) => {
+            let previous = comparator.unconfirmed.get_or_insert(UnconfirmedPass {
+                hashes: Hashes::default(),
+                groups: Vec::new(),
+                is_repeat: false,
+                index: None,
+            });
+            previous.groups = group_members(hashes, None);
+        }
+        // The cluster never seems idle.
+        (Rule::LatestRevision, _) => {
+            if let Some(previous) = &mut comparator.unconfirmed {
+                previous.is_repeat = false;
+            }
+        }
+        // The members that differed seem to have been removed.
+        (Rule::KeptDifference, Some(_)) => round.members.clear(),
+        (Rule::CommonRevision, _) | (_, None) => {}
+    }
+
+    let hashes = hashes.as_ref();
+    let mut request = comparator.advance(&Round { hashes, ..round })?;
+    if rule == Rule::CommonRevision {
+        request.revision = None;
+    }
+    Some(request)
+}
+
 /// Returns the property that a seed violates.
 fn simulate(seed: u64, disabled: Option<Rule>) -> Result<(), &'static str> {
-    let (mut world, mut comparator) = (
-        World::new(seed),
-        Comparator {
-            disabled,
-            ..Comparator::default()
-        },
-    );
+    let mut world = World::new(seed);
+    let mut comparator = Comparator::default();
     let (ids, start, mut hashes) = (Vec::from_iter((0..MEMBERS).map(member)), start(), None);
     let odd = (world.odd.1 != Damage::None).then(|| member(world.odd.0));
     let (mut differed, mut passes) = (false, 0);
@@ -184,9 +240,11 @@ fn simulate(seed: u64, disabled: Option<Rule>) -> Result<(), &'static str> {
             now,
             unix_ms,
         };
-        hashes = comparator
-            .advance(&round)
-            .map(|request| world.pass(&request));
+        let request = match disabled {
+            Some(rule) => advance_without(rule, &mut comparator, round),
+            None => comparator.advance(&round),
+        };
+        hashes = request.map(|request| world.pass(&request));
         passes += u64::from(hashes.is_some() && number >= FAULTY_ROUNDS + CALM_ROUNDS - 12);
         let groups = comparator.result.as_ref().map_or(&[][..], |it| &it.groups);
         if groups
