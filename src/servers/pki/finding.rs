@@ -50,7 +50,7 @@ pub enum Finding {
 pub struct TlsReport {
     /// What is wrong with the running server's certificates.
     pub findings: Vec<Finding>,
-    /// The ids of the CAs that the server loaded at its start. Earlier releases send none.
+    /// The ids of the CAs that the server loaded at its start. Empty if they are unknown.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub trusted: Vec<String>,
 }

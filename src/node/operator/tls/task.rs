@@ -239,8 +239,8 @@ impl CertificateWatch {
             is_serving || snapshot.server.as_ref().is_none_or(|server| server.answers);
 
         // Without a usable report of `exec`, a server that may be running has unknown CAs, and a stopped one has none.
-        let loaded = match report.and_then(|report| loaded_ids(report, &own)) {
-            Some(ids) => ids,
+        let loaded = match report.filter(|report| !report.trusted.is_empty()) {
+            Some(report) => report.trusted.clone(),
             None if may_be_running => vec![UNKNOWN.to_owned()],
             None => Vec::new(),
         };
@@ -393,20 +393,4 @@ impl CertificateWatch {
         }
         watched
     }
-}
-
-/// Returns the ids of the CAs that the server has loaded, if the report shows them. `own` are those in the file.
-fn loaded_ids(report: &TlsReport, own: &[String]) -> Option<Vec<String>> {
-    if !report.trusted.is_empty() {
-        return Some(report.trusted.clone());
-    }
-
-    // An earlier release's `exec` only compares them with the file.
-    if report.findings.contains(&Finding::RetiredCaTrusted) {
-        return Some(vec!["retired".to_owned()]);
-    }
-    if report.findings.is_empty() {
-        return Some(own.to_vec());
-    }
-    None
 }
