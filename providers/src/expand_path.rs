@@ -7,7 +7,7 @@ use crate::text::unquoted;
 /// Resolves a path as its author meant it: removes surrounding whitespace and quotes, and expands a leading `~` or
 /// `$HOME`.
 ///
-/// A path that exists exactly as written is returned unchanged, because earlier versions may have stored state there.
+/// A path that exists exactly as written is returned unchanged, because it may already hold state.
 ///
 /// # Errors
 /// The path begins with something that cannot be expanded. The message continues a sentence that begins with the path.

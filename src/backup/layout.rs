@@ -18,7 +18,7 @@ pub(super) enum Kind {
     CorruptMark,
 }
 
-/// What an object's name says about its encoding. Release 0.3.0 knows only the plain names, so it never deletes the others.
+/// What an object's name says about its encoding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Format {
     Plain,
@@ -120,8 +120,8 @@ pub(super) fn group(entries: Vec<Entry>) -> BTreeMap<BackupKey, BackupObjects> {
     backups
 }
 
-/// Returns the version of a stored record or manifest. Release 0.3.0 keeps a backup of version 2, but would pass over it for
-/// an older one. A record of version 2 therefore comes first, and keeps that release from recovering or bootstrapping.
+/// Returns the version of a stored record or manifest. Version 1 has only plain snapshots, and version 2 adds the
+/// other encodings.
 pub(super) fn version(encoding: &Encoding) -> u32 {
     if encoding.is_plain() { 1 } else { 2 }
 }

@@ -633,8 +633,8 @@ fn latest<'a>(record: &ClusterRecord, backups: &'a [Backup]) -> Option<&'a Backu
     backups.iter().find(|backup| backup.id == chosen.id)
 }
 
-/// Serializes a record for the store, with the version that its encoding requires. Only the store gets that version,
-/// because after a rollback, release 0.3.0 must still obey the copy in the state directory.
+/// Serializes a record for the store, with the version that its encoding requires. Only the store gets that version:
+/// the copy in the state directory always has [`ClusterRecord::VERSION`].
 pub fn format_record(record: ClusterRecord) -> Bytes {
     let stored = ClusterRecord {
         version: layout::version(&record.encoding),
@@ -663,8 +663,8 @@ fn parse_record(number: u64, body: &[u8]) -> Result<ClusterRecord, StoreError> {
         )));
     }
 
-    // `format_record` stores version 2 if backups are compressed or encrypted, to stop an older release that cannot
-    // read them. That version applies only in the store, so it is undone here.
+    // `format_record` stores version 2 if backups are compressed or encrypted. That version applies only in the store,
+    // so it is undone here.
     let mut record: ClusterRecord = serde_json::from_value(value).map_err(damaged)?;
     record.version = ClusterRecord::VERSION;
     Ok(record)

@@ -336,7 +336,7 @@ impl Driver for Hooks {
         }))
     }
 
-    /// Hooks for earlier releases, which report no progress, need not name a leader.
+    /// Hook programs that report no progress need not name a leader.
     fn is_leader_optional(&self) -> bool {
         matches!(self.transport, Transport::Programs(_)) && !self.has_comparable_index()
     }
@@ -351,8 +351,7 @@ impl Driver for Hooks {
     /// Returns the changes that the server supports, or `None` unless it can both gain and lose members.
     ///
     /// Learners are used only if the server can promote them, and either reports `applied` or lists `promote` in
-    /// `supports`. Earlier releases never ran a `promote` hook without `applied`, so such a hook may not check the
-    /// learner's progress.
+    /// `supports`. Any other `promote` hook may rely on the agent to check the learner's progress.
     fn ability(&self) -> Option<ReconfigCapabilities> {
         let is_progress_checked = self.has_comparable_index()
             || self.status.borrow().supports.contains(&StepAction::Promote);

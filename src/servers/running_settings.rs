@@ -67,7 +67,7 @@ pub struct Announcement {
 }
 
 impl Announcement {
-    /// Reads a member's announcement. It is empty for an agent of an earlier release.
+    /// Reads a member's announcement. It is empty if the tag is missing or unreadable.
     pub fn of(tags: &Tags) -> Self {
         ReservedTag::Settings
             .of(tags)

@@ -1,7 +1,7 @@
 //! Defines the gossip tag in which an agent announces the IP addresses of its endpoints that name another host.
 //!
 //! Only the publishing agent can resolve a name such as that of a sibling container. An endpoint without an entry is at
-//! the member's own address, which is all that can be assumed of releases up to 0.8.0.
+//! the member's own address.
 
 use std::{collections::BTreeMap, net::IpAddr};
 

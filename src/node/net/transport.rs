@@ -333,7 +333,7 @@ pub(crate) async fn send_request(
     let attempts = async {
         if let Some(stream) = open {
             let result = exchange_frames(stream, &dial, &quotas).await;
-            // Releases up to 0.5.0 close the connection after one response.
+            // The peer may have closed the idle connection, so a new one is tried.
             if !matches!(result, Err(DialError::Closed)) {
                 return result;
             }

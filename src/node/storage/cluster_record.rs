@@ -24,8 +24,8 @@ mod tests {
 
     use super::*;
 
-    /// Each golden record is of a cluster that has been recovered before, and is closed for another recovery. Release
-    /// 0.3.0 did not record the deployment.
+    /// Each golden record is of a cluster that has been recovered before, and is closed for another recovery. A stored
+    /// record may lack the deployment.
     #[test]
     fn version_1_loads_and_is_written_back_unchanged() {
         assert_eq!(STORE_RECORD.version(), ClusterRecord::VERSION);

@@ -1,6 +1,6 @@
 //! Lists the files of the state directory, and reads and writes them.
 //!
-//! `bootstrap reset` replaces only [`NODE`]. Earlier releases ignore the files that they do not know.
+//! `bootstrap reset` replaces only [`NODE`]. An agent ignores unknown files, so a new one permits a rollback.
 
 use std::{
     fs::{self, File},
@@ -19,7 +19,7 @@ use self::{
 };
 
 pub(super) const MODE: u32 = 0o600;
-/// Holds an inode and blocks for a write to a full disk. Earlier releases take it for a temporary file.
+/// Holds an inode and blocks for a write to a full disk.
 const RESERVE: &str = ".reserve.chronik-agent";
 /// Several times the largest file that may use the reserve.
 const RESERVE_BYTES: usize = 16 << 10;

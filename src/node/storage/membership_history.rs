@@ -1,5 +1,4 @@
-//! Stores the history of membership changes, so that an operator's intent survives a restart of every agent. It is a
-//! file of its own, which earlier versions ignore.
+//! Stores the history of membership changes, so that an operator's intent survives a restart of every agent.
 
 use std::{io, path::Path};
 

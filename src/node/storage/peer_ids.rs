@@ -1,4 +1,4 @@
-//! Stores the node id behind each cached peer address. `peers.json` cannot hold them, because earlier releases read it.
+//! Stores the node id behind each cached peer address. The format of `peers.json` has no place for them.
 
 use std::{collections::BTreeMap, io, net::SocketAddr, path::Path};
 
@@ -13,8 +13,7 @@ struct Stored {
     peers: BTreeMap<SocketAddr, NodeId>,
 }
 
-/// Returns the ids of the `cached` addresses. The file has others if the cache was cleared, or an earlier release has
-/// rewritten it.
+/// Returns the ids of the `cached` addresses. The file has others if the cache has since been cleared or rewritten.
 pub(crate) fn load(state_dir: &Path, cached: &[SocketAddr]) -> BTreeMap<SocketAddr, NodeId> {
     let stored = load_all(state_dir);
     cached

@@ -55,8 +55,8 @@ mod tests {
     use super::*;
     use crate::config::{ConfigBuilder, Host};
 
-    /// An earlier release wrote these records. A removed server does not rejoin by itself, unless the operator asks for
-    /// more voters than at the time of the removal.
+    /// A removed server does not rejoin by itself, unless the operator asks for more voters than at the time of the
+    /// removal.
     #[test]
     fn released_record_keeps_server_out_until_voters_is_raised() {
         let fixtures = Path::new(env!("CARGO_MANIFEST_DIR"))

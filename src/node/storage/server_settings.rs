@@ -1,5 +1,4 @@
-//! Stores the running settings of an adopted server, so that they survive a restart of every host. It is a file of its
-//! own, which earlier versions ignore.
+//! Stores the running settings of an adopted server, so that they survive a restart of every host.
 
 use std::{io, path::Path};
 

@@ -1,7 +1,7 @@
 //! Keeps the record of an [`UnsupervisedRun`] beside the data, and checks it before the data is moved aside.
 //!
-//! The record is the content of the marker that `eject` leaves empty. Any other content, such as the line that releases
-//! 0.6.0 and 0.7.0 write, keeps the data in place whatever its log shows. Those releases treat the record in the same way.
+//! The record is the content of the marker that `eject` leaves empty. Any other content, such as the line of version 1,
+//! keeps the data in place whatever its log shows.
 
 use std::{fs, io, sync::Arc, time::Duration};
 

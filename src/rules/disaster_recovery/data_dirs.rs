@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 pub struct DataDirs {
     /// A digest of their paths, as they are spelled.
     pub paths: Option<String>,
-    /// Releases up to 0.7.0 know only the spelling, and drop this when they write a record.
+    /// A stored record may lack this, and have only the spelling.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub resolved: Option<ResolvedDirs>,
 }
@@ -68,7 +68,7 @@ mod tests {
             (usual(), "/data", other_target(), false),
             (usual(), "/data", dangling(), false),
             (dangling(), "/data", dangling(), false),
-            // An earlier release has written the record, or sent the report.
+            // The record or the report has only the spelling.
             (None, "/data", usual(), true),
             (None, "/data/", usual(), false),
             (None, "/data", dangling(), false),

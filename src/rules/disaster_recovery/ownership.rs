@@ -244,7 +244,7 @@ impl Reader<'_> {
             return false;
         }
 
-        // Release 0.3.0 names no store. Its record is believed if it involves a known member or ends a known order.
+        // A stored record may name no store. It is then believed if it involves a known member or ends a known order.
         let is_member = |node| known.members.iter().any(|member| member.node == Some(node));
         let is_by_member = match &record.order {
             Some(order) => order.holders.keys().copied().any(is_member),
@@ -253,8 +253,8 @@ impl Reader<'_> {
                 known.order.is_some() || agents.any(is_member)
             }
         };
-        let is_by_earlier_release = record.store.is_empty() && is_by_member;
-        !is_by_earlier_release
+        let is_believed = record.store.is_empty() && is_by_member;
+        !is_believed
     }
 }
 
@@ -322,7 +322,7 @@ pub(super) fn check_own(evidence: &Evidence) -> Result<(), String> {
             return Ok(());
         }
     } else {
-        // Release 0.3.0 records no deployment, so there are no seeds to compare. It also lets a second cluster back up
+        // A record without a deployment has no seeds to compare. Nor has it kept a second cluster from backing up
         // into the store, and these hosts may be that one's.
         let newest = newest_taken_backup(&evidence.backups);
         if newest.is_some_and(|backup| record.generation(backup.cluster_id).is_none()) {
@@ -337,7 +337,7 @@ pub(super) fn check_own(evidence: &Evidence) -> Result<(), String> {
 }
 
 /// Checks that the live hosts may finish or cancel a recovery that has begun. They may if it was requested on one of
-/// them, or if the cluster is theirs. An order of release 0.3.0 identifies the requesting agent only by its name.
+/// them, or if the cluster is theirs. An order without a `request` identifies the requesting agent only by its name.
 pub(super) fn check_own_order(evidence: &Evidence, order: &Order) -> Result<(), String> {
     let was_requested_here = match order.request {
         Some(request) => evidence.contacts.contains(&request.node),

@@ -30,10 +30,10 @@ pub struct ClusterRecord {
     /// Set while the cluster is closed for a recovery.
     pub order: Option<Order>,
     pub last_recovery: Option<Recovered>,
-    /// The names of the store that it was written for. Release 0.3.0 writes none.
+    /// The names of the store that it was written for. A stored record may have none.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub store: BTreeSet<String>,
-    /// The deployment in which the cluster last ran. Release 0.3.0 writes none.
+    /// The deployment in which the cluster last ran. A stored record may have none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub deployment: Option<Deployment>,
     /// How new backups are stored.
@@ -42,8 +42,8 @@ pub struct ClusterRecord {
     /// When and why the agents gave up the latest recovery.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub given_up: Option<(u64, String)>,
-    /// etcd's id for the cluster that last ran, from which a host without data derives that of its successor. Releases
-    /// up to 0.6.0 write none.
+    /// etcd's id for the cluster that last ran, from which a host without data derives that of its successor. A stored
+    /// record may have none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub etcd_cluster: Option<EtcdClusterId>,
 }
@@ -52,7 +52,7 @@ pub struct ClusterRecord {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Encoding {
-    /// The only one that release 0.3.0 reads.
+    /// The only one in version 1 of a record or manifest.
     #[default]
     Plain,
     Compressed,
@@ -94,7 +94,7 @@ pub struct Order {
     pub backup: Option<String>,
     /// The names of the hosts whose copies the operator was shown. None of them is passed over.
     pub holders: BTreeMap<NodeId, String>,
-    /// Absent if it is automatic, or was requested with release 0.3.0.
+    /// Absent if it is automatic. A stored order may also name its requester only in `requested_at`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub request: Option<OrderDetails>,
 }
@@ -146,7 +146,7 @@ pub struct Recovered {
     /// True if it was made without the store, so that a working majority could not cancel it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_local: bool,
-    /// The most advanced copy that the recovery compared. Releases up to 0.7.0 write none.
+    /// The most advanced copy that the recovery compared. A stored record may have none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_known: Option<KnownCopy>,
 }
@@ -164,7 +164,7 @@ pub fn imported_cluster() -> ClusterId {
 }
 
 impl ClusterRecord {
-    /// Release 0.3.0 refuses any other version, and ignores unknown fields. New fields are therefore optional.
+    /// A reader refuses an unknown version, and ignores unknown fields. New fields are therefore optional.
     pub const VERSION: u32 = 1;
 
     /// Returns the record of a cluster about which nothing else is known.

@@ -72,7 +72,7 @@ impl Evidence {
 
         // A majority that runs without agents refutes the order, but only a host that takes part in it may conclude
         // that. One that gossip does not reach would mistake servers that are about to stop for such a majority. Every
-        // host takes part in an order without a `request`, which is automatic, or was stored by release 0.3.0.
+        // host takes part in an order without a `request`, which is automatic, or was stored without one.
         let is_involved = order.holders.contains_key(&self.me)
             || order.request.is_none_or(|request| request.node == self.me);
         let is_reinstatement = order.reinstated().is_some();

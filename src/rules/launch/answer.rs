@@ -83,7 +83,7 @@ pub enum Answer {
     /// A server of another deployment has taken over the address, or one of an earlier cluster has returned to it.
     Unrelated,
     /// A server of another cluster has the voter's name, but shows no descent. It is either unrelated, or was recovered
-    /// by release 0.6.0 or earlier.
+    /// with an id that does not derive from the local one.
     Namesake,
     /// The server's cluster has replaced the local one, or has rotated its CA to one that excludes this host.
     Successor,

@@ -140,7 +140,7 @@ fn every_mutant_for_moved_data_is_caught() {
     }
 }
 
-/// Up to release 0.8.0, data counted as a removed server's if the leader did not list its new agent.
+/// The mutant takes data for a removed server's if the leader does not list its new agent.
 #[test]
 fn judging_moved_data_by_its_agent_is_caught() {
     let found = violation(

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::data_dir::EJECTED_FILE;
 
 const VERSION: u32 = 2;
-/// The content that `exec` of releases 0.6.0 and 0.7.0 writes, which counts as version 1.
+/// The whole content of a marker of version 1.
 const LEGACY_CONTENT: &[u8] = b"ran without its agent\n";
 const MODE: u32 = 0o644;
 
@@ -21,7 +21,7 @@ pub enum Marker {
     Missing,
     /// The log's position decides whether the data stays.
     Run(UnsupervisedRun),
-    /// The data stays. The marker is the empty one of `eject`, another release's, or unreadable.
+    /// The data stays. The marker is the empty one of `eject`, of another version, or unreadable.
     Unconditional,
 }
 
@@ -48,7 +48,7 @@ pub fn read(dir: &Path) -> Marker {
     }
 }
 
-/// Returns true for the marker that `exec` of an earlier release has written, as opposed to that of `eject`.
+/// Returns true for `exec`'s marker of version 1, as opposed to that of `eject`.
 pub fn is_legacy(dir: &Path) -> bool {
     fs::read(path(dir)).is_ok_and(|content| content == LEGACY_CONTENT)
 }

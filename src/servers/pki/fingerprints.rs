@@ -156,7 +156,7 @@ impl Fingerprints {
     }
 }
 
-/// The rotation history of a secrets file. It is stored as a comment line, so that earlier releases ignore it, and
+/// The rotation history of a secrets file. It is stored as a comment line, which the readers of the secrets skip, and
 /// `setup` copies it to the gossip key file. If the line is missing, `setup` lets no host skip a rotation step, and the
 /// next rotation starts a new history.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -22,7 +22,7 @@ end,
 
 ChangeGroup = fun
     (<<"transfer">>, <<"stream">>, Group, Node) ->
-        %% Older versions elect a new writer only when the current one stops.
+        %% Some versions of RabbitMQ elect a new writer only when the current one stops.
         try rabbit_stream_coordinator:restart_stream(Lookup(Group), #{preferred_leader_node => Node}) of
             {ok, _} -> ok;
             Error -> Error

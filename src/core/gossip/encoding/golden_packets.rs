@@ -1,4 +1,4 @@
-//! Packets recorded from earlier releases, which every later version must still decode.
+//! Recorded packets of protocol 2, which every later version must still decode.
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 
@@ -91,7 +91,7 @@ fn sender_of(state: EncodedState) -> Arc<Record> {
         .unwrap()
 }
 
-/// The packets were recorded from server `n1` of an earlier release. Their second byte is the envelope's version.
+/// The packets were recorded from server `n1`. Their second byte is the envelope's version.
 #[test]
 fn states_of_protocol_2_decode_in_each_envelope() {
     for (name, envelope, tags) in [
@@ -162,7 +162,7 @@ fn bootstrap_messages_of_protocol_2_decode() {
     assert!(is_expected, "{bodies:?}");
 }
 
-/// The leave message was recorded from an earlier release, both `plain` and encrypted (`sealed`).
+/// The leave message was recorded both `plain` and encrypted (`sealed`).
 #[test]
 fn leave_message_of_protocol_2_decodes_with_valid_signature() {
     for envelope in ["plain", "sealed"] {
@@ -181,8 +181,7 @@ fn leave_message_of_protocol_2_decodes_with_valid_signature() {
     }
 }
 
-/// The message was recorded from an agent of an earlier release at `SENDER`, both `plain` and encrypted
-/// (`sealed`).
+/// The message was recorded from an agent at `SENDER`, both `plain` and encrypted (`sealed`).
 #[test]
 fn swim_message_of_protocol_2_decodes() {
     for envelope in ["plain", "sealed"] {

@@ -232,7 +232,7 @@ impl Record {
 
         match &self.agent_version {
             Some(version) => protocol_version::is_outdated(version),
-            // Release 0.1.1 names no version. Later ones omit it only from a full record.
+            // An accepted release omits its version only from a full record.
             None => self.bytes.len() + VERSION_BYTES <= MAX_METADATA,
         }
     }

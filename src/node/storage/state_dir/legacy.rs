@@ -40,7 +40,7 @@ mod tests {
         )
     }
 
-    /// Earlier releases kept the bootstrap state in the `founding` object of `node.json`, in one of two formats. Each
+    /// A `node.json` without a key has the bootstrap state in its `founding` object, in one of two formats. Each
     /// text holds the fields of that object. The record is empty if the node has neither voted nor learnt of a cluster.
     #[test]
     fn legacy_record_is_empty_without_vote_or_cluster() {

@@ -1,4 +1,4 @@
-//! Stores a pending `voters recover` request in a file of its own, which earlier versions ignore.
+//! Stores a pending `voters recover` request in a file of its own.
 
 use std::time::{Duration, SystemTime};
 
@@ -105,7 +105,7 @@ mod tests {
         assert_eq!(load(&dir, at(repeated)), None);
     }
 
-    /// An earlier release stored this `voters recover` request. It expires `LIFETIME` after it was made.
+    /// The fixture is a stored `voters recover` request. It expires `LIFETIME` after it was made.
     #[test]
     fn released_request_loads_and_is_written_back_unchanged() {
         let fixture = "/../../tests/golden/state/auxiliary-files/d1215ab/recovering/recovery.json";

@@ -158,8 +158,8 @@ impl Session {
             Err(error) => error,
         };
 
-        // After `auth disable`, older versions reject a leftover token, which leads to this login. That token has been
-        // discarded, so the caller's retry works without one.
+        // After `auth disable`, some versions of etcd reject a leftover token, which leads to this login. That token
+        // has been discarded, so the caller's retry works without one.
         if is_refusal(&error, "authentication is not enabled") {
             return Ok(());
         }
