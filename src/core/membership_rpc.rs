@@ -35,7 +35,7 @@ const RESEND_DELAY: Duration = Duration::from_millis(400);
 const SURVEY_TIMEOUT: Duration = Duration::from_millis(1_200);
 /// Lifetime of the single-use token that authorises a planned membership change. It gives the operator time to read the
 /// plan before confirming it.
-const TICKET_LIFETIME: Duration = Duration::from_secs(120);
+const TICKET_LIFETIME: Duration = Duration::from_mins(2);
 /// Size limit for several collections in the membership RPC: stored tokens for confirming a planned change, forwarded
 /// requests that await a response, and the agents that one status query is sent to or asks about.
 pub const MOST: usize = 64;
@@ -514,6 +514,8 @@ impl MembershipRpc {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use rand::SeedableRng as _;
 
     use super::*;
@@ -823,6 +825,6 @@ mod tests {
         assert_eq!(leader.poll_event(), None);
 
         leader.handle(id(REQUESTER), &request, &context, now());
-        assert!(matches!(leader.poll_event(), Some(Event::Wished(..))));
+        assert_matches!(leader.poll_event(), Some(Event::Wished(..)));
     }
 }

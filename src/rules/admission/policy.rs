@@ -18,7 +18,7 @@ use super::{
 
 /// Time allowed for a newly added server to start, or for an unreachable learner to recover, before it is removed. This
 /// is an order of magnitude longer than a server takes to start, and short compared with `--replace-failed`.
-pub(super) const STARTUP_TIMEOUT: Duration = Duration::from_secs(120);
+pub(super) const STARTUP_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Read-only evaluator of the membership change rules for one observation of the cluster.
 #[derive(Debug, Clone, Copy)]

@@ -164,7 +164,7 @@ fn continuous_duration(
         "the predicate must hold in the last observation"
     );
     for (observation, gap) in observations {
-        if !is(observation) || *gap > Duration::from_secs(60) {
+        if !is(observation) || *gap > Duration::from_mins(1) {
             break;
         }
         held += *gap;

@@ -25,9 +25,9 @@ const HOST_FAILED_TIMEOUT: Duration = Duration::from_secs(12);
 /// the instance, and the group waits for the successor.
 const UNHEALTHY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Default wait before a voter is replaced whose lost data has no other copy, so that a mistake would cost more than a rebuild.
-const ONLY_COPY_TIMEOUT: Duration = Duration::from_secs(120);
+const ONLY_COPY_TIMEOUT: Duration = Duration::from_mins(2);
 /// Default wait if the outage may be a planned restart. It outlasts the restart of a server with a large data set.
-const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
+const RESTART_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The wait if an early removal would gain nothing.
 const NO_GAIN: Timeout =

@@ -22,7 +22,7 @@ pub(super) const OBJECTION_PERIOD: Duration =
     RECORD_POLL_INTERVAL.saturating_add(Duration::from_secs(7));
 pub(super) const RENEWAL_INTERVAL: Duration = Duration::from_secs(20);
 /// How long an order lasts without a renewal. It outlasts a reboot.
-pub(super) const ORDER_LIFETIME: Duration = Duration::from_secs(120);
+pub(super) const ORDER_LIFETIME: Duration = Duration::from_mins(2);
 /// How long the servers run between a cancelled recovery and the next automatic one.
 const RETRY_PAUSE: Duration = Duration::from_secs(30);
 

@@ -17,9 +17,9 @@ use chronik_core::{
 };
 
 /// Interval between comparisons while the members stay the same. A hash delays the writes on its member.
-const INTERVAL: Duration = Duration::from_secs(6 * 3600);
+const INTERVAL: Duration = Duration::from_hours(6);
 /// The same while members differ, so that a difference which a compaction has removed is not reported for long.
-const RECHECK_INTERVAL: Duration = Duration::from_secs(900);
+const RECHECK_INTERVAL: Duration = Duration::from_mins(15);
 /// The wait after a pass that left a member out. It quadruples with each further pass, up to [`INTERVAL`].
 const RETRY_DELAY: Duration = Duration::from_secs(4);
 /// Passes that follow each other at once: one finds a common revision, one a difference, and one confirms it.

@@ -1,6 +1,6 @@
 //! Recorded packets of protocol 2, which every later version must still decode.
 
-use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
+use std::{assert_matches, collections::BTreeMap, net::SocketAddr, sync::Arc};
 
 use data_encoding::BASE64;
 use zeroize::Zeroizing;
@@ -125,7 +125,7 @@ fn states_of_protocol_2_decode_in_each_envelope() {
 fn replies_of_protocol_2_decode() {
     let reply = |name| cbor::read::<Reply>(&open_recorded(PROTOCOL_2, name).1).unwrap();
 
-    assert!(matches!(reply("plain-taken-reply"), Reply::Ack));
+    assert_matches!(reply("plain-taken-reply"), Reply::Ack);
 
     // The recorded agent expected two servers.
     let Reply::State(state) = reply("plain-state-reply") else {

@@ -10,7 +10,7 @@ use crate::storage::files::RECOVERY;
 
 /// How long an operator's request to recover from quorum loss survives restarts: enough for a reboot, but a host that
 /// returns days later does not act on it.
-const LIFETIME: Duration = Duration::from_secs(3600);
+const LIFETIME: Duration = Duration::from_hours(1);
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -82,9 +82,9 @@ mod tests {
         let id = "0191b3a0-0000-7000-8000-000000000001";
         let request = json!({"node_id": id, "cluster_id": id, "generation": 1, "report_number": 2, "reported_index": 9});
         let request: RecoveryRequest = serde_json::from_value(request).unwrap();
-        let at = |minutes: u64| SystemTime::UNIX_EPOCH + Duration::from_secs(60 * minutes);
+        let at = |minutes: u64| SystemTime::UNIX_EPOCH + Duration::from_mins(minutes);
 
-        assert_eq!(LIFETIME, Duration::from_secs(60 * 60));
+        assert_eq!(LIFETIME, Duration::from_hours(1));
         let first = 100;
         let repeated = first + 50;
         store(&dir, Some(request), at(first)).unwrap();

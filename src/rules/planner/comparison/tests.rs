@@ -229,7 +229,7 @@ fn simulate(seed: u64, disabled: Option<Rule>) -> Result<(), &'static str> {
             world.log.push(Entry::WriteCheck);
             world.applied[0] = world.log.len();
         }
-        let elapsed = Duration::from_secs(1800 * number);
+        let elapsed = Duration::from_mins(30 * number);
         let (now, unix_ms, result) = (start + elapsed, millis(elapsed), hashes.take());
         let round = Round {
             me: &ids[0],
@@ -363,7 +363,7 @@ fn members_that_agree_are_compared_again_only_if_the_comparison_is_periodic() {
                 is_ready: true,
                 applied: Some(hour),
             };
-            let elapsed = Duration::from_secs(3600 * hour);
+            let elapsed = Duration::from_hours(hour);
             let request = comparator.advance(&Round {
                 me: &ids[0],
                 members: ids.iter().map(|id| (id, subject)).collect(),
