@@ -5,24 +5,54 @@ use std::time::Instant;
 use super::Machine;
 use crate::{
     bootstrap::{NodeRecord, Reason, UnsavedRecord},
-    node::Epoch,
+    node::{Epoch, RecordKind},
     seats::SuccessionRecord,
 };
 
-/// A pending write of the node's persistent state.
+/// A pending write of one of the node's records.
 #[derive(Debug)]
-pub struct Save {
-    epoch: Epoch,
-    bootstrap: UnsavedRecord,
+pub struct Save(Record);
+
+#[derive(Debug)]
+enum Record {
+    Node {
+        epoch: Epoch,
+        bootstrap: UnsavedRecord,
+    },
+    Succession(Box<SuccessionRecord>),
 }
 
 impl Save {
-    /// Returns the node state to write to disk.
-    pub fn record(&self) -> NodeRecord {
-        NodeRecord {
-            epoch: self.epoch,
-            bootstrap: self.bootstrap.record().clone(),
+    /// Returns which record this write replaces.
+    pub fn kind(&self) -> RecordKind {
+        match self.0 {
+            Record::Node { .. } => RecordKind::Node,
+            Record::Succession(_) => RecordKind::Succession,
         }
+    }
+
+    /// Returns the node's record, if that is the one to write.
+    pub fn node_record(&self) -> Option<NodeRecord> {
+        match &self.0 {
+            Record::Node { epoch, bootstrap } => Some(NodeRecord {
+                epoch: *epoch,
+                bootstrap: bootstrap.record().clone(),
+            }),
+            Record::Succession(_) => None,
+        }
+    }
+
+    /// Returns the succession's record, if that is the one to write.
+    pub fn succession_record(&self) -> Option<SuccessionRecord> {
+        match &self.0 {
+            Record::Node { .. } => None,
+            Record::Succession(record) => Some(SuccessionRecord::clone(record)),
+        }
+    }
+
+    #[cfg(test)]
+    pub(super) fn record(&self) -> NodeRecord {
+        self.node_record().expect("the node's record has changed")
     }
 }
 
@@ -52,34 +82,13 @@ impl EpochSaveState {
         !self.saved
     }
 
-    /// Combines the current epoch (start timestamp) and the unsaved bootstrap state into one pending write.
-    pub(super) fn save(&self, bootstrap: UnsavedRecord) -> Save {
-        Save {
-            epoch: self.epoch,
-            bootstrap,
-        }
-    }
-
-    /// Records that a write has completed, and returns its bootstrap part.
-    pub(super) fn mark_saved(&mut self, save: Save) -> UnsavedRecord {
-        self.saved |= save.epoch == self.epoch;
-        save.bootstrap
+    /// Records that `epoch` has been written to disk.
+    fn mark_saved(&mut self, epoch: Epoch) {
+        self.saved |= epoch == self.epoch;
     }
 }
 
 impl Machine {
-    /// Returns the record that must be stored before the succession can go on.
-    pub fn poll_succession_save(&self) -> Option<SuccessionRecord> {
-        self.voters.succession.poll_save()
-    }
-
-    /// Confirms that `record` is on disk, and releases the messages that were waiting for it.
-    pub fn succession_saved(&mut self, record: SuccessionRecord, now: Instant) {
-        self.voters.succession.saved(record, now);
-        self.refresh_tracker.mark_outdated();
-        self.finish_input(now);
-    }
-
     /// Records why the persistent state is unusable. From then on, this node neither votes in bootstrap nor saves
     /// state. [`crate::bootstrap::Bootstrap::handle_fault`] lists the reasons.
     pub fn handle_fault(&mut self, fault: Reason, now: Instant) {
@@ -88,8 +97,8 @@ impl Machine {
         self.finish_input(now);
     }
 
-    /// Records that writing a [`Save`] failed. This node does not vote in bootstrap until the write succeeds. The
-    /// caller must keep the value, retry, and eventually pass it to [`Self::saved`].
+    /// Records that writing the node's record failed. This node does not vote in bootstrap until the write succeeds.
+    /// The caller must keep the [`Save`], retry, and eventually pass it to [`Self::saved`].
     pub fn save_failed(&mut self, why: String, now: Instant) {
         self.refresh_tracker.mark_outdated();
         self.bootstrap.save_failed(why, now);
@@ -116,23 +125,49 @@ impl Machine {
         self.bootstrap.is_durable()
     }
 
-    /// Returns the next record to persist. If [`Self::awaits_save`] is true, it must be written before anything else is
-    /// sent. Other output that depends on the record is held back until [`Self::saved`] is called.
+    /// Returns the next record to persist, of either kind. If [`Self::awaits_save`] is true, it must be written before
+    /// anything else is sent. Other output that depends on the record is held back until [`Self::saved`] is called.
     pub fn poll_save(&mut self) -> Option<Save> {
-        let record = match self.bootstrap.poll_save() {
-            Some(changed) => changed,
-            // Only the epoch is new, but the file is written as a whole.
-            None if self.awaits_save() => self.bootstrap.repeat_save(),
-            None => return None,
-        };
-        Some(self.epoch_state.save(record))
+        self.poll_save_of(RecordKind::Node)
+            .or_else(|| self.poll_save_of(RecordKind::Succession))
     }
 
-    /// Confirms that the persistent state has been written to disk, and releases the output that was waiting for it.
+    /// Like [`Self::poll_save`], for a caller that writes the records independently of each other.
+    ///
+    /// A change of the node's record is returned once, so a failed write goes to [`Self::save_failed`]. The
+    /// succession's record is returned until it has been saved, so a failed write is dropped and polled again.
+    pub fn poll_save_of(&mut self, kind: RecordKind) -> Option<Save> {
+        let record = match kind {
+            RecordKind::Node => Record::Node {
+                epoch: self.epoch_state.epoch,
+                bootstrap: self.poll_bootstrap_record()?,
+            },
+            RecordKind::Succession => {
+                Record::Succession(Box::new(self.voters.succession.poll_save()?))
+            }
+        };
+        Some(Save(record))
+    }
+
+    /// Confirms that a record has been written to disk, and releases the output that was waiting for it.
     pub fn saved(&mut self, save: Save, now: Instant) {
-        let record = self.epoch_state.mark_saved(save);
         self.refresh_tracker.mark_outdated();
-        self.bootstrap.saved(record, now);
+        match save.0 {
+            Record::Node { epoch, bootstrap } => {
+                self.epoch_state.mark_saved(epoch);
+                self.bootstrap.saved(bootstrap, now);
+            }
+            Record::Succession(record) => self.voters.succession.saved(*record, now),
+        }
         self.finish_input(now);
+    }
+
+    fn poll_bootstrap_record(&mut self) -> Option<UnsavedRecord> {
+        match self.bootstrap.poll_save() {
+            Some(changed) => Some(changed),
+            // Only the epoch is new, but the file is written as a whole.
+            None if self.awaits_save() => Some(self.bootstrap.repeat_save()),
+            None => None,
+        }
     }
 }

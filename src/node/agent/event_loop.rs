@@ -50,10 +50,7 @@ use super::{
     events::dispatch::Dispatcher,
     publishing::publish_snapshots::{Publisher, SnapshotSources},
     seeds::{peer_cache::PeerAddressCache, provider_updates::ProviderUpdates},
-    state::{
-        persist::{CompletedWrite, StatePersister},
-        succession_store::{SuccessionStore, WrittenRecord},
-    },
+    state::{persist::StatePersister, write::CompletedWrite},
 };
 use crate::{
     handle::{
@@ -69,7 +66,6 @@ use crate::{
     operator::loop_hooks::RecoveryInput,
     retry_join::SeedUpdate,
     snapshot::AgentStartupInfo,
-    storage::state_dir::StateDir,
 };
 
 /// Maximum number of datagrams handled before timers get their turn. It is more than the socket buffer can hold, so
@@ -109,7 +105,6 @@ pub(super) struct EventLoopInputs {
     pub(super) provider_updates: ProviderUpdates,
     /// `None` if a driver watches the server.
     pub(super) crash_watch: Option<CrashWatch>,
-    pub(super) succession_store: SuccessionStore,
 }
 
 /// The channels from the event loop to other tasks.
@@ -179,7 +174,6 @@ enum WakeReason {
     DialCompleted(CompletedDial),
     NeighbourClosed(Peer),
     WriteCompleted(Box<CompletedWrite>),
-    SuccessionWritten(WrittenRecord),
     Probe(ProbeReport),
     Datagrams,
     Refresh,
@@ -190,7 +184,7 @@ impl EventLoop {
     /// Creates the event loop around the state machine.
     pub(super) fn new(
         machine: Machine,
-        state: StateDir,
+        persister: StatePersister,
         inputs: EventLoopInputs,
         sources: SnapshotSources,
         publisher: Publisher,
@@ -198,7 +192,6 @@ impl EventLoop {
         new_key: fn() -> NodeKey,
     ) -> Self {
         let about = publisher.latest().about.clone();
-        let state = Arc::new(state);
         let tcp = TcpExchanges::new(&machine, about.bound.ip());
 
         Self {
@@ -209,8 +202,8 @@ impl EventLoop {
             sources,
             publisher,
             handlers: Dispatcher::default(),
-            persister: StatePersister::new(state.clone()),
-            peer_cache: PeerAddressCache::new(state, about.started.instant),
+            peer_cache: PeerAddressCache::new(persister.state_dir(), about.started.instant),
+            persister,
             replies: PendingReplies::default(),
             rpc_router: MembershipRpcRouter::new(outputs.change_requests),
             about,
@@ -277,9 +270,9 @@ impl EventLoop {
             let wake = self.wait_for_wake(stop.as_mut(), has_stop_fired).await;
             has_stop_fired |= matches!(wake, WakeReason::Stop);
 
-            // The heartbeat stops during a disk write, so that the watchdog treats a hung write as a stall. Without its
-            // disk, the agent can neither vote nor learn an outcome.
-            if self.persister.is_idle() {
+            // The heartbeat stops while the node's record is written, so that the watchdog treats a hung write as a
+            // stall. Without its disk, the agent can neither vote nor learn an outcome.
+            if !self.persister.is_writing_node() {
                 self.liveness.heartbeat.beat();
             }
 
@@ -288,7 +281,7 @@ impl EventLoop {
             self.handle_input_and_timers(wake, &mut intake, now);
             let input_time = now.elapsed();
 
-            self.start_writes(now);
+            self.persister.start_writes(&mut self.machine, now);
             if self.machine.awaits_save() {
                 // After the wait for the disk, this task may run on another thread, which has another CPU clock.
                 self.tcp.cpu_limiter.record_iteration(stopwatch.elapsed());
@@ -310,8 +303,8 @@ impl EventLoop {
         // their replies.
         self.finish_saving(now()).await;
         self.peer_cache.finish().await;
-        // The agent may restart in this process, and must then read the latest record.
-        self.inputs.succession_store.wait_for_write().await;
+        // The agent may restart in this process, and must then read the succession's latest record.
+        self.persister.wait_for_write().await;
         self.replies.leave_announced();
 
         // A reset has stored a new identity. It is reported even if `stop` has fired, but the process then still exits.
@@ -338,9 +331,6 @@ impl EventLoop {
             () = stop, if !has_stop_fired => WakeReason::Stop,
             Some(written) = self.persister.wait_for_write() => {
                 WakeReason::WriteCompleted(Box::new(written))
-            }
-            Some(written) = self.inputs.succession_store.wait_for_write() => {
-                WakeReason::SuccessionWritten(written)
             }
             () = self.inputs.datagrams.readable() => WakeReason::Datagrams,
             Some(request) = self.inputs.requests.recv() => WakeReason::Request(request),
@@ -463,12 +453,6 @@ impl EventLoop {
             WakeReason::NeighbourClosed(peer) => self.machine.handle_neighbour_closed(peer, now),
             WakeReason::Update(update) => self.handle_provider_updates(update, now),
             WakeReason::WriteCompleted(written) => self.handle_write_result(*written, now),
-            // A write of the voters that the agents agree on without a server has ended. A failed one is retried.
-            WakeReason::SuccessionWritten(written) => {
-                self.inputs
-                    .succession_store
-                    .handle_result(written, &mut self.machine, now);
-            }
             // Whatever woke the loop, the caller reads the datagrams next, and then decides whether the timers run.
             WakeReason::Datagrams | WakeReason::Timer => {}
         }
@@ -532,17 +516,11 @@ impl EventLoop {
         }
     }
 
-    /// Starts writing any changed persistent state to disk.
-    fn start_writes(&mut self, now: Instant) {
-        self.inputs.succession_store.start_write(&self.machine, now);
-        self.persister.start_next_write(&mut self.machine, now);
-    }
-
     /// Waits for the write of the node's changed epoch (start counter), which must be on disk before anything is sent.
     /// No other write blocks gossip: the bootstrap protocol itself holds back the messages that depend on unsaved state.
     async fn wait_for_epoch(&mut self, now: Instant) {
         loop {
-            let is_writing = self.persister.start_next_write(&mut self.machine, now);
+            let is_writing = self.persister.start_node_write(&mut self.machine, now);
             if !is_writing || !self.machine.awaits_save() {
                 return;
             }
@@ -552,10 +530,10 @@ impl EventLoop {
         }
     }
 
-    /// Waits for the current and queued writes, which are short, and then sends the pending replies. A failed write is
-    /// retried only if that is already due.
+    /// Waits for the current and queued writes of the node's record, which are short, and then sends the pending
+    /// replies. A failed write is retried only if that is already due.
     async fn finish_saving(&mut self, now: Instant) {
-        while self.persister.start_next_write(&mut self.machine, now) {
+        while self.persister.start_node_write(&mut self.machine, now) {
             if let Some(written) = self.persister.wait_for_write().await {
                 self.handle_write_result(written, now);
             }

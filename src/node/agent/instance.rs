@@ -34,8 +34,10 @@ use super::{
     seeds::{cloud_tags, provider_updates, seed_polling},
     state::{
         load::{StartupState, load_startup_state},
-        restore::{prepare_machine, restore_recovery, start_gossip, trust_settings},
-        succession_store::SuccessionStore,
+        persist::StatePersister,
+        restore::{
+            prepare_machine, restore_recovery, start_gossip, start_succession, trust_settings,
+        },
     },
     system::{clock, new_key, system_rng},
 };
@@ -256,10 +258,8 @@ impl Agent {
 
         // A driver polls its server. Without a driver, a crash is noticed by watching the server's ports.
         let crash_watch = driver.is_none().then(CrashWatch::default);
-        // In a cluster that has no server, the agents agree on replacements of voters themselves. This loads their
-        // record and starts that protocol in the machine. An agent with `--server` only learns the outcome.
-        let succession_store =
-            SuccessionStore::open(&config, &mut machine, rng.next_u64(), started.instant);
+        let has_succession =
+            start_succession(&mut machine, &config, rng.next_u64(), started.instant);
         let inputs = EventLoopInputs {
             datagrams,
             commands: command_rx,
@@ -268,7 +268,6 @@ impl Agent {
             requests: request_rx,
             provider_updates: provider_updates::ProviderUpdates::new(update_rx),
             crash_watch,
-            succession_store,
         };
         let outputs = EventLoopOutputs {
             key_changes: key_change_tx,
@@ -304,7 +303,13 @@ impl Agent {
         // The event loop's timer belongs to the runtime in which it is created.
         let entered = gossip_runtime.handle().enter();
         let event_loop = Box::new(EventLoop::new(
-            machine, state, inputs, sources, publisher, outputs, new_key,
+            machine,
+            StatePersister::new(state, has_succession),
+            inputs,
+            sources,
+            publisher,
+            outputs,
+            new_key,
         ));
         drop(entered);
 

@@ -4,4 +4,4 @@ pub(super) mod future_start;
 pub(super) mod load;
 pub(super) mod persist;
 pub(super) mod restore;
-pub(super) mod succession_store;
+pub(super) mod write;

@@ -15,7 +15,7 @@ use chronik_core::{
     },
     gossip::Gossip,
     machine::Machine,
-    node::Role,
+    node::{RecordKind, Role},
     quorum::Quorum,
     seats::Participation,
     trust::TrustSettings,
@@ -28,7 +28,7 @@ use super::{HostIndex, Simulation, discovery::PollMutant, network::SimEvent, pro
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The default of `--replace-failed`.
-pub(crate) const REPLACE_AFTER: Duration = Duration::from_secs(600);
+pub(crate) const REPLACE_AFTER: Duration = Duration::from_mins(10);
 
 /// An agent's bootstrap settings.
 #[derive(Clone)]
@@ -389,9 +389,9 @@ impl Simulation {
             return;
         };
 
-        while let Some(record) = machine.poll_succession_save() {
-            *stored = Some(record.clone());
-            machine.succession_saved(record, self.now);
+        while let Some(save) = machine.poll_save_of(RecordKind::Succession) {
+            *stored = save.succession_record();
+            machine.saved(save, self.now);
         }
     }
 
@@ -405,7 +405,9 @@ impl Simulation {
         if !self.disk.holds_succession_writes {
             self.save_succession(node);
         }
-        while let Some(save) = self.machine_mut(node).and_then(Machine::poll_save) {
+        while let Some(machine) = self.machine_mut(node)
+            && let Some(save) = machine.poll_save_of(RecordKind::Node)
+        {
             let crashes = |world: &mut Self| world.rng.random_ratio(world.disk.crashes, 1_000);
             let lost = crashes(self);
             if lost && !self.disk.sends_before_persist {
@@ -413,8 +415,9 @@ impl Simulation {
             }
             self.hosts[node].crash_after_turn |= lost;
             if !self.hosts[node].crash_after_turn {
-                let before = self.hosts[node].disk.replace(save.record()).unwrap();
-                self.invariants.check_record(&before, &save.record());
+                let record = save.node_record().unwrap();
+                let before = self.hosts[node].disk.replace(record.clone()).unwrap();
+                self.invariants.check_record(&before, &record);
                 if crashes(self) {
                     return false;
                 }

@@ -8,6 +8,7 @@ use super::{
 };
 use crate::{
     bootstrap::DataLoss,
+    node::RecordKind,
     seats::{Asker, DataIdentity, NoPeers, Peers, PlannedStop, RecordAs, SeatReport, SeatsVersion},
 };
 
@@ -439,13 +440,14 @@ impl Agents {
         let machine = self.running.get_mut(&agent).unwrap();
         machine.handle_passed_checks(now, now);
         machine.finish_input(now);
-        while let Some(save) = machine.poll_save() {
+        while let Some(save) = machine.poll_save_of(RecordKind::Node) {
             self.records.insert(agent, save.record());
             machine.saved(save, now);
         }
-        while let Some(record) = machine.poll_succession_save() {
-            self.successions.insert(agent, record.clone());
-            machine.succession_saved(record, now);
+        while let Some(save) = machine.poll_save_of(RecordKind::Succession) {
+            let record = save.succession_record().unwrap();
+            self.successions.insert(agent, record);
+            machine.saved(save, now);
         }
 
         let from = machine.me().addr();

@@ -9,7 +9,7 @@ use chronik_core::{
     },
     gossip::Event,
     membership::former_id,
-    node::{NodeId, PersonName},
+    node::{NodeId, PersonName, RecordKind},
     seats::HANDOVER_TIMEOUT,
 };
 use chronik_servers::PolledServerStatus;
@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 
 use super::{EventLoop, leave::LEAVE_ANNOUNCE_TIMEOUT};
 use crate::{
-    agent::state::persist::CompletedWrite,
+    agent::state::write::CompletedWrite,
     handle::{ClusterResolution, Command, ConfigureCommand, HandleError, JoinOutcome, Reply},
     retry_join::SeedUpdate,
     snapshot::Clock,
@@ -362,8 +362,11 @@ impl EventLoop {
 
     /// Handles the result of a disk write.
     pub(super) fn handle_write_result(&mut self, written: CompletedWrite, now: Instant) {
-        // The disk may be slow, but it is not hung.
-        self.liveness.heartbeat.beat();
+        // The disk may be slow, but it is not hung. A write of another record must not hide a hung write of the node's.
+        if written.kind() == RecordKind::Node {
+            self.liveness.heartbeat.beat();
+        }
+
         self.persister
             .handle_result(written, &mut self.machine, &mut self.replies, now);
         if self.persister.is_reset() {

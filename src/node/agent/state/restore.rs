@@ -10,6 +10,7 @@ use chronik_core::{
     gossip::{self, Gossip, Settings},
     machine::Machine,
     node::NodeId,
+    seats::Participation,
     trust::TrustSettings,
 };
 use chronik_servers::{Driver, Recovery};
@@ -22,7 +23,7 @@ use crate::{
     snapshot::{AgentStartupInfo, Clock},
     storage::{
         state_dir::{StateDir, recovery},
-        trusted_ids,
+        succession_record, trusted_ids,
     },
 };
 
@@ -100,5 +101,33 @@ pub(crate) fn restore_recovery(
             .bootstrap()
             .restore_recovery(request, has_expired, started.instant);
         machine.finish_input(started.instant);
+    }
+}
+
+/// Starts `machine`'s part in replacing voters, from the stored record. An agent with `--server` only learns the
+/// outcome. Returns false if the record is unreadable, in which case the agent takes no part. `seed` must be random.
+pub(crate) fn start_succession(
+    machine: &mut Machine,
+    config: &Config,
+    seed: u64,
+    now: Instant,
+) -> bool {
+    let participation = if config.server.is_some() {
+        Participation::Driver
+    } else if config.replace_voters {
+        Participation::Successor
+    } else {
+        Participation::Voter
+    };
+
+    match succession_record::load(&config.state_dir) {
+        Ok(stored) => {
+            machine.start_succession(participation, Some(stored), seed, now);
+            true
+        }
+        Err(error) => {
+            tracing::warn!(%error, "this agent takes no part in replacing voters");
+            false
+        }
     }
 }

@@ -7,9 +7,10 @@ use std::{
 
 use chronik_core::{
     bootstrap::ClusterId,
+    machine::Save,
     membership::ReservedTag,
-    node::Role,
-    seats::{HANDOVER_TIMEOUT, Inventory, Participation, SuccessionRecord},
+    node::{RecordKind, Role},
+    seats::{HANDOVER_TIMEOUT, Inventory, Participation},
 };
 
 use super::{Cluster, Encryption, FOUNDERS, SECOND};
@@ -27,7 +28,7 @@ pub(super) struct Group {
     handover_deadlines: BTreeMap<HostIndex, Instant>,
     write_time: Duration,
     /// The writes in progress on slow disks, each with its end.
-    writes: BTreeMap<HostIndex, (Instant, SuccessionRecord)>,
+    writes: BTreeMap<HostIndex, (Instant, Save)>,
 }
 
 pub(super) fn instance(host: HostIndex) -> String {
@@ -180,12 +181,13 @@ impl Group {
             {
                 continue;
             }
-            if let Some((_, record)) = self.writes.remove(&host) {
-                world.drive_machine(host, |machine, now| machine.succession_saved(record, now));
+            if let Some((_, save)) = self.writes.remove(&host) {
+                world.drive_machine(host, |machine, now| machine.saved(save, now));
             }
-            if let Some(record) = world.machine(host).poll_succession_save() {
+            let machine = world.machine_mut(host).unwrap();
+            if let Some(save) = machine.poll_save_of(RecordKind::Succession) {
                 self.writes
-                    .insert(host, (world.now + self.write_time, record));
+                    .insert(host, (world.now + self.write_time, save));
             }
         }
     }
