@@ -30,20 +30,15 @@ use self::{
 };
 use crate::{
     config::Config,
-    handle::{
-        Handle, live_config::LiveConfig, operator_requests::QueuedChangeRequest,
-        planner_link::PlannerLink,
-    },
+    handle::{Handle, live_config::LiveConfig, operator_requests::QueuedChangeRequest},
 };
-
-type ReconcilerChannels = (mpsc::Receiver<QueuedChangeRequest>, PlannerLink);
 
 /// The operator before its tasks have started.
 #[derive(Debug)]
 pub(crate) struct Operator {
     state: Arc<OperatorState>,
     server: Option<LocalServer>,
-    channels: ReconcilerChannels,
+    change_requests: mpsc::Receiver<QueuedChangeRequest>,
     backup: Option<BackupTask>,
 }
 
@@ -62,23 +57,23 @@ impl Operator {
         config: &Config,
         machine: &mut Machine,
         server: Option<LocalServer>,
-        channels: ReconcilerChannels,
+        change_requests: mpsc::Receiver<QueuedChangeRequest>,
         is_copy: bool,
     ) -> (Self, LoopHooks) {
-        let (backup, updates) = BackupTask::connect(config, machine, is_copy);
-        // This channel takes the API's requests about a recovery without the store to the event loop.
-        let (launcher, queries) = mpsc::channel(1);
+        // A copy must not touch its original's store.
+        let backup = if is_copy {
+            None
+        } else {
+            BackupTask::new(config, machine)
+        };
         let link = backup.as_ref().map(|task| task.link.clone());
-        let state = Arc::new(OperatorState::new(Backups {
-            link,
-            launcher: Some(launcher),
-        }));
+        let state = Arc::new(OperatorState::new(Backups { link }));
 
-        let hooks = LoopHooks::new(state.clone(), updates, queries);
+        let hooks = LoopHooks::new(state.clone());
         let operator = Self {
             state,
             server,
-            channels,
+            change_requests,
             backup,
         };
         (operator, hooks)
@@ -115,11 +110,14 @@ impl Operator {
         repair::ejections::restore(&handle, &config.state_dir);
 
         let reconciler = match self.server {
-            Some(server) => {
-                Reconciler::new(server, configuration.clone(), handle.clone(), self.channels)
-                    .run()
-                    .boxed()
-            }
+            Some(server) => Reconciler::new(
+                server,
+                configuration.clone(),
+                handle.clone(),
+                self.change_requests,
+            )
+            .run()
+            .boxed(),
             None => data_loss::watch(handle.clone()).map(drop).boxed(),
         };
         OperatorTasks {

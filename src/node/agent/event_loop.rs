@@ -54,16 +54,13 @@ use super::{
 };
 use crate::{
     handle::{
-        Command,
-        operator_requests::QueuedChangeRequest,
-        peers_link::{PeersInbox, PeersRequest},
-        planner_link::PlannerMessage,
+        Command, operator_requests::QueuedChangeRequest, peers_link::SeatsNotifier,
+        recovery_command::RecoveryCommand,
     },
     net::{
         sockets::Datagrams,
         transport::{CompletedDial, Request, TransportQuotas},
     },
-    operator::loop_hooks::RecoveryInput,
     retry_join::SeedUpdate,
     snapshot::AgentStartupInfo,
 };
@@ -99,8 +96,6 @@ pub enum AgentExit {
 pub(super) struct EventLoopInputs {
     pub(super) datagrams: Datagrams,
     pub(super) commands: mpsc::Receiver<Command>,
-    pub(super) planner: mpsc::Receiver<PlannerMessage>,
-    pub(super) peers: PeersInbox,
     pub(super) requests: mpsc::Receiver<Request>,
     pub(super) provider_updates: ProviderUpdates,
     /// `None` if a driver watches the server.
@@ -113,6 +108,7 @@ pub(super) struct EventLoopOutputs {
     pub(super) key_changes: mpsc::Sender<KeyChange>,
     /// Operators' membership change requests, sent to the task that manages the local server.
     pub(super) change_requests: mpsc::Sender<QueuedChangeRequest>,
+    pub(super) seats: SeatsNotifier,
 }
 
 /// The state of the event loop.
@@ -131,6 +127,7 @@ pub(super) struct EventLoop {
     rpc_router: MembershipRpcRouter,
     /// Keyring changes, sent to the task that maintains the key file.
     key_changes: mpsc::Sender<KeyChange>,
+    seats: SeatsNotifier,
     leaving: LeaveProgress,
     new_key: fn() -> NodeKey,
     timer: DeadlineTimer,
@@ -166,9 +163,6 @@ impl std::fmt::Debug for EventLoop {
 enum WakeReason {
     Stop,
     Command(Command),
-    Planner(Box<PlannerMessage>),
-    Peers(PeersRequest),
-    Recovery(RecoveryInput),
     Request(Request),
     Update(SeedUpdate),
     DialCompleted(CompletedDial),
@@ -208,6 +202,7 @@ impl EventLoop {
             rpc_router: MembershipRpcRouter::new(outputs.change_requests),
             about,
             key_changes: outputs.key_changes,
+            seats: outputs.seats,
             leaving: LeaveProgress::default(),
             new_key,
             timer: DeadlineTimer::new(),
@@ -337,9 +332,6 @@ impl EventLoop {
             Some(Ok(dial)) = self.tcp.in_flight.join_next() => WakeReason::DialCompleted(dial),
             peer = self.tcp.neighbour.closed() => WakeReason::NeighbourClosed(peer),
             Some(command) = self.inputs.commands.recv() => WakeReason::Command(command),
-            Some(message) = self.inputs.planner.recv() => WakeReason::Planner(Box::new(message)),
-            Some(request) = self.inputs.peers.requests.recv() => WakeReason::Peers(request),
-            Some(input) = self.sources.operator.next_input() => WakeReason::Recovery(input),
             Some(report) = self.sources.view.next_report() => WakeReason::Probe(report),
             () = self.sources.channels.refresh.notified() => WakeReason::Refresh,
             Some(update) = self.inputs.provider_updates.recv() => WakeReason::Update(update),
@@ -434,15 +426,6 @@ impl EventLoop {
                 self.sources.view.tracker.handle_probe(id, outcome, now)
             }
             WakeReason::Command(command) => self.handle_command(command, now),
-            // Each message from the planner of membership changes both updates the shared state and starts a survey.
-            WakeReason::Planner(message) => {
-                self.rpc_router
-                    .handle_planner_message(*message, &mut self.machine, now)
-            }
-            WakeReason::Peers(request) => {
-                peers::handle_request(request, &mut self.machine, &mut self.replies, now)
-            }
-            WakeReason::Recovery(input) => self.handle_recovery_input(input, now),
             WakeReason::Request(request) => {
                 self.tcp
                     .handle_request(request, &mut self.machine, &mut self.replies, now)
@@ -458,8 +441,8 @@ impl EventLoop {
         }
     }
 
-    /// Passes an input of disaster recovery to the operator, unless the agent is leaving.
-    fn handle_recovery_input(&mut self, input: RecoveryInput, now: Instant) {
+    /// Passes a step of a disaster recovery to the operator, unless the agent is leaving.
+    fn handle_recovery(&mut self, command: RecoveryCommand, now: Instant) {
         if self.leaving.deadline.is_some() {
             return;
         }
@@ -467,22 +450,12 @@ impl EventLoop {
         let author = self.author(RECOVERY_AUTHOR.parse().ok(), now);
         self.sources
             .operator
-            .handle_input(input, &mut self.machine, &author, now);
+            .handle_recovery(command, &mut self.machine, &author, now);
     }
 
-    /// Handles queued input from this process: one planner message, one request for the peers, the recovery inputs, the
-    /// provider updates, and as many client commands as the time limit allows. Peers cannot flood these queues.
+    /// Handles queued input from this process: the provider updates, and as many commands as the time limit allows.
+    /// Peers cannot flood these queues.
     fn handle_local_input(&mut self, now: Instant) {
-        if let Ok(message) = self.inputs.planner.try_recv() {
-            self.rpc_router
-                .handle_planner_message(message, &mut self.machine, now);
-        }
-        if let Ok(request) = self.inputs.peers.requests.try_recv() {
-            peers::handle_request(request, &mut self.machine, &mut self.replies, now);
-        }
-        for input in self.sources.operator.queued_inputs() {
-            self.handle_recovery_input(input, now);
-        }
         if let Some(update) = self.inputs.provider_updates.try_recv(now) {
             self.handle_provider_updates(update, now);
         }
@@ -668,7 +641,7 @@ impl EventLoop {
         // A probe gets little time for its first response, so the time that this iteration has taken must not count.
         self.sources.view.run_probes(now + now.elapsed());
         self.flush_replies();
-        self.inputs.peers.publish(self.machine.seats_version());
+        self.seats.publish(self.machine.seats_version());
 
         // The loop ends at the deadline even if the leave has not been announced.
         if self

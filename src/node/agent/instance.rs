@@ -43,9 +43,7 @@ use super::{
 };
 use crate::{
     config::Config,
-    handle::{
-        Command, Handle, live_config::LiveConfig, peers_link::PeersLink, planner_link::PlannerLink,
-    },
+    handle::{Command, Handle, live_config::LiveConfig, peers_link::PeersLink},
     http,
     net::{
         advertise::{self, Advertised, ListenAddrs},
@@ -251,8 +249,7 @@ impl Agent {
         let (command_tx, command_rx) = mpsc::channel(CHANNEL_CAPACITY);
         let (request_tx, request_rx) = mpsc::channel(CHANNEL_CAPACITY);
         let (update_tx, update_rx) = mpsc::channel(CHANNEL_CAPACITY);
-        let (planner_tx, planner_rx) = mpsc::channel(1);
-        let (peers_link, peers_inbox) = PeersLink::new(CHANNEL_CAPACITY);
+        let (peers_link, seats) = PeersLink::new(command_tx.clone());
         let (change_tx, change_rx) = mpsc::channel(membership_rpc::MAX_QUEUED_REQUESTS);
         let (key_change_tx, key_change_rx) = mpsc::channel(key_reload::MAX_QUEUED_CHANGES);
 
@@ -263,8 +260,6 @@ impl Agent {
         let inputs = EventLoopInputs {
             datagrams,
             commands: command_rx,
-            planner: planner_rx,
-            peers: peers_inbox,
             requests: request_rx,
             provider_updates: provider_updates::ProviderUpdates::new(update_rx),
             crash_watch,
@@ -272,19 +267,14 @@ impl Agent {
         let outputs = EventLoopOutputs {
             key_changes: key_change_tx,
             change_requests: change_tx,
+            seats,
         };
 
-        let reconciler_channels = (change_rx, PlannerLink(planner_tx));
         let is_quarantined = quarantine.is_some();
         // The operator holds the tasks that manage the server. `loop_hooks` is the part of it that runs inside the
         // event loop. In quarantine, the operator gets no backup task, because the node may be a copy.
-        let (operator, loop_hooks) = Operator::new(
-            &config,
-            &mut machine,
-            server,
-            reconciler_channels,
-            is_quarantined,
-        );
+        let (operator, loop_hooks) =
+            Operator::new(&config, &mut machine, server, change_rx, is_quarantined);
 
         // The publisher makes the first snapshot. The handle reads the snapshots, sends commands to the event loop, and
         // carries the operator's state.

@@ -8,54 +8,22 @@ use chronik_core::{
         Asker, CreatorRefused, NoPeers, Peers, RecordAs, RenewalRefused, SeatReport, SeatsVersion,
     },
 };
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, watch};
 
-use super::error::{HandleError, Stopped};
-
-type Reply<T, R> = oneshot::Sender<Result<T, HandleError<R>>>;
-
-#[derive(Debug)]
-pub(crate) enum PeersRequest {
-    Ask {
-        asker: Asker,
-        reply: Reply<Peers, NoPeers>,
-    },
-    CheckReport {
-        report: Box<SeatReport>,
-        reply: Reply<RecordAs, NoPeers>,
-    },
-    RefuseDirectory {
-        reply: Reply<(), !>,
-    },
-    IsReportPending {
-        reply: Reply<bool, !>,
-    },
-    /// An operator's command to make this host the creator of the cluster.
-    OrderCreation {
-        loss: DataLoss,
-        reply: Reply<(), CreatorRefused>,
-    },
-    /// An operator's command to give the seats of a lost majority to the waiting hosts.
-    RenewVoters {
-        reply: Reply<bool, RenewalRefused>,
-    },
-    /// An operator's word that the former host of the local data no longer runs it.
-    DeclareDataMoved {
-        reply: Reply<bool, !>,
-    },
-}
+pub(crate) use super::peers_request::PeersRequest;
+use super::{
+    command::{self, Command, Reply},
+    error::{HandleError, Stopped},
+};
 
 /// The event loop's end of the link.
 #[derive(Debug)]
-pub(crate) struct PeersInbox {
-    pub(crate) requests: mpsc::Receiver<PeersRequest>,
-    version: watch::Sender<Option<SeatsVersion>>,
-}
+pub(crate) struct SeatsNotifier(watch::Sender<Option<SeatsVersion>>);
 
-impl PeersInbox {
+impl SeatsNotifier {
     /// Wakes the requests that wait for a change of the seats, if `version` is one.
     pub(crate) fn publish(&self, version: Option<SeatsVersion>) {
-        self.version
+        self.0
             .send_if_modified(|known| std::mem::replace(known, version) != version);
     }
 }
@@ -66,25 +34,17 @@ pub(crate) struct PeersLink(Option<Connection>);
 
 #[derive(Debug, Clone)]
 struct Connection {
-    requests: mpsc::Sender<PeersRequest>,
+    commands: mpsc::Sender<Command>,
     version: watch::Receiver<Option<SeatsVersion>>,
 }
 
 impl PeersLink {
-    /// Creates both ends of a link that queues up to `capacity` requests.
-    pub(crate) fn new(capacity: usize) -> (Self, PeersInbox) {
-        let (request_tx, request_rx) = mpsc::channel(capacity);
-        let (version_tx, version_rx) = watch::channel(None);
+    /// Creates both ends of a link whose requests are sent as `commands`.
+    pub(crate) fn new(commands: mpsc::Sender<Command>) -> (Self, SeatsNotifier) {
+        let (version_tx, version) = watch::channel(None);
 
-        let connection = Connection {
-            requests: request_tx,
-            version: version_rx,
-        };
-        let inbox = PeersInbox {
-            requests: request_rx,
-            version: version_tx,
-        };
-        (Self(Some(connection)), inbox)
+        let connection = Connection { commands, version };
+        (Self(Some(connection)), SeatsNotifier(version_tx))
     }
 
     /// Completes with the first change of the seats after this call, or when the agent stops. Call it before the
@@ -160,10 +120,7 @@ impl PeersLink {
         &self,
         request: impl FnOnce(Reply<T, R>) -> PeersRequest,
     ) -> Result<T, HandleError<R>> {
-        let requests = &self.0.as_ref().ok_or(Stopped)?.requests;
-        let (reply, answer) = oneshot::channel();
-
-        requests.send(request(reply)).await.map_err(|_| Stopped)?;
-        answer.await.map_err(|_| Stopped)?
+        let commands = &self.0.as_ref().ok_or(Stopped)?.commands;
+        command::send(commands, |reply| Command::Peers(request(reply))).await?
     }
 }

@@ -1,4 +1,4 @@
-//! Implements the `Handle` methods for status reports, membership RPCs and configuration changes.
+//! Implements the `Handle` methods for status reports, membership RPCs, recoveries and configuration changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,9 +8,14 @@ use chronik_core::{
     membership_rpc::{AgentStatusReport, ChangeOperation, ChangeResponse},
     node::{Endpoints, NodeId, Tags},
 };
+use chronik_rules::planner::Update;
 use chronik_servers::{ServerStatus, ServerStep, StatusRefused};
+use tokio::sync::oneshot;
 
-use super::{Command, ConfigureCommand, Handle, HandleError, MembershipRpcCommand, Stopped};
+use super::{
+    Command, ConfigureCommand, Handle, HandleError, MembershipRpcCommand, Stopped,
+    planner_message::PlannerMessage, recovery_command::RecoveryCommand,
+};
 use crate::snapshot::ProviderReport;
 
 impl Handle {
@@ -114,6 +119,41 @@ impl Handle {
             })
         })
         .await
+    }
+
+    /// Applies `update` to the planners' shared state, without surveying any other agent.
+    pub(crate) async fn share_update(&self, update: Update) -> Result<(), Stopped> {
+        self.update_and_survey(update, BTreeSet::new(), BTreeSet::new())
+            .await
+            .map(drop)
+    }
+
+    /// Applies `update` to the planners' shared state, and returns the reports of the `asked` agents on the nodes in
+    /// `about`.
+    pub(crate) async fn update_and_survey(
+        &self,
+        update: Update,
+        asked: BTreeSet<NodeId>,
+        about: BTreeSet<NodeId>,
+    ) -> Result<BTreeMap<NodeId, AgentStatusReport>, Stopped> {
+        self.send_command(|reply| {
+            Command::Planner(Box::new(PlannerMessage {
+                update,
+                asked,
+                about,
+                reply,
+            }))
+        })
+        .await
+    }
+
+    /// Has the event loop carry out a step of a recovery. Fails if the agent is leaving or has stopped.
+    pub(crate) async fn send_recovery_step<T>(
+        &self,
+        step: impl FnOnce(oneshot::Sender<T>) -> RecoveryCommand,
+    ) -> Result<T, Stopped> {
+        self.send_command(|reply| Command::Recovery(step(reply)))
+            .await
     }
 
     /// Queues a request about the members of the server's cluster, such as adding or removing a voter, without waiting

@@ -13,10 +13,10 @@ use chronik_rules::{
     survivors::{MajorityWatch, Position},
 };
 use chronik_servers::{LocalServerState, PolledServerStatus, pki::fingerprints::Secret};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 
 use super::{
-    backup::{state::RecoveryQuery, task::host_update::PendingUpdate},
+    backup::task::host_update,
     clients::{own_claim::own_claim, usable_servers::UsableServers},
     repair::{change_events::ChangeEvents, survivor},
     state::OperatorState,
@@ -26,6 +26,7 @@ use super::{
     turns::window_relay::MaintenanceRelay,
 };
 use crate::{
+    handle::recovery_command::RecoveryCommand,
     notice::Event,
     services::server_list::{ServerList, ServersUnknown},
     snapshot::Snapshot,
@@ -34,20 +35,12 @@ use crate::{
 pub(crate) struct LoopHooks {
     state: Arc<OperatorState>,
     state_changes: watch::Receiver<u64>,
-    updates: mpsc::Receiver<PendingUpdate>,
-    queries: mpsc::Receiver<RecoveryQuery>,
     status: StatusTracker,
     findings: FindingLog,
     maintenance: MaintenanceRelay,
     servers: UsableServers,
     change_events: ChangeEvents,
     majority: MajorityWatch,
-}
-
-/// A step of a recovery that needs the state machine.
-pub(crate) enum RecoveryInput {
-    Update(Box<PendingUpdate>),
-    Query(RecoveryQuery),
 }
 
 /// What the operator adds to a snapshot.
@@ -59,16 +52,10 @@ pub(crate) struct Assessment {
 }
 
 impl LoopHooks {
-    pub(super) fn new(
-        state: Arc<OperatorState>,
-        updates: mpsc::Receiver<PendingUpdate>,
-        queries: mpsc::Receiver<RecoveryQuery>,
-    ) -> Self {
+    pub(super) fn new(state: Arc<OperatorState>) -> Self {
         Self {
             state_changes: state.subscribe(),
             state,
-            updates,
-            queries,
             status: StatusTracker::default(),
             findings: FindingLog::default(),
             maintenance: MaintenanceRelay::default(),
@@ -78,50 +65,28 @@ impl LoopHooks {
         }
     }
 
-    /// Waits for an input. Returns `None` if no task can send any. It is safe to cancel.
-    pub(crate) async fn next_input(&mut self) -> Option<RecoveryInput> {
-        tokio::select! {
-            biased;
-            Some(update) = self.updates.recv() => Some(RecoveryInput::Update(Box::new(update))),
-            Some(query) = self.queries.recv() => Some(RecoveryInput::Query(query)),
-            else => None,
-        }
-    }
-
-    /// Takes the next queued input of each kind.
-    pub(crate) fn queued_inputs(&mut self) -> impl Iterator<Item = RecoveryInput> + use<> {
-        let update = self.updates.try_recv().ok();
-        let query = self.queries.try_recv().ok();
-
-        let inputs = [
-            update.map(|update| RecoveryInput::Update(Box::new(update))),
-            query.map(RecoveryInput::Query),
-        ];
-        inputs.into_iter().flatten()
-    }
-
-    pub(crate) fn handle_input(
+    pub(crate) fn handle_recovery(
         &mut self,
-        input: RecoveryInput,
+        command: RecoveryCommand,
         machine: &mut Machine,
         by: &Author,
         now: Instant,
     ) {
-        match input {
-            RecoveryInput::Query(RecoveryQuery::Launcher { launcher, reply }) => {
+        match command {
+            RecoveryCommand::Launcher { launcher, reply } => {
                 // This gives `exec` its next task in a recovery without the store, and records the new cluster in place
                 // of the old one once `exec` has installed it.
                 let instruction = direct_launcher(machine, &launcher, by, now);
                 reply.send(instruction).ok();
             }
-            RecoveryInput::Query(RecoveryQuery::Cancel(reply)) => {
+            RecoveryCommand::Cancel(reply) => {
                 let outcome = machine.cancel_recovery("an operator has cancelled it", now);
                 reply.send(outcome).ok();
             }
-            RecoveryInput::Update(update) => {
+            RecoveryCommand::Update(update) => {
                 // This applies the backup task's state: it holds or releases the local server's start, abandons
                 // replaced clusters, and gossips the host's report. Any event is emitted by the next `assess`.
-                if let Some(event) = update.apply(machine, by, now) {
+                if let Some(event) = host_update::apply(*update, machine, by, now) {
                     self.change_events.recovery = Some(event);
                 }
             }

@@ -15,7 +15,7 @@ use chronik_core::{
 use chronik_servers::PolledServerStatus;
 use tokio::sync::oneshot;
 
-use super::{EventLoop, leave::LEAVE_ANNOUNCE_TIMEOUT};
+use super::{EventLoop, leave::LEAVE_ANNOUNCE_TIMEOUT, peers};
 use crate::{
     agent::state::write::CompletedWrite,
     handle::{ClusterResolution, Command, ConfigureCommand, HandleError, JoinOutcome, Reply},
@@ -163,6 +163,14 @@ impl EventLoop {
                 self.rpc_router
                     .handle_command(command, &mut self.machine, &mut self.replies, now);
             }
+            Command::Planner(message) => {
+                self.rpc_router
+                    .handle_planner_message(*message, &mut self.machine, now);
+            }
+            Command::Peers(request) => {
+                peers::handle_request(request, &mut self.machine, &mut self.replies, now);
+            }
+            Command::Recovery(command) => self.handle_recovery(command, now),
         }
     }
 

@@ -16,7 +16,7 @@ use super::pending_replies::PendingReplies;
 use crate::handle::{
     MembershipRpcCommand,
     operator_requests::{ChangeRequester, QueuedChangeRequest},
-    planner_link::PlannerMessage,
+    planner_message::PlannerMessage,
 };
 
 /// Capacity of the queue of membership change requests. It is small because operators issue few.

@@ -23,10 +23,10 @@ use chronik_servers::{launch::data_dir::unix_ms, snapshots::Login};
 use futures_util::TryStreamExt as _;
 use tokio::sync::oneshot;
 
-use super::state::{BackupCommand, BackupLink, RecoveryQuery, Responder};
+use super::state::{BackupCommand, BackupLink, Responder};
 use crate::{
     api::backup::{BackupEntry, BackupList, RestoreRequest},
-    handle::Stopped,
+    handle::{Stopped, recovery_command::RecoveryCommand},
     http::{
         request::{
             body::{read_json, read_upload},
@@ -206,7 +206,8 @@ pub(crate) async fn export(
 /// Cancels a pending recovery, and returns the cluster's status. A recovery without the store is tried first. If none
 /// is pending, the request goes to the store's controller, if this agent has one.
 pub(crate) async fn cancel(State(api): State<Api>) -> Result<Response, Problem> {
-    match cancel_without_store(&api).await? {
+    let without_store = api.handle.send_recovery_step(RecoveryCommand::Cancel);
+    match without_store.await? {
         Ok(()) => {}
         Err(CancelRefused::HasBegun) => {
             return Err(Problem::conflict(
@@ -227,19 +228,6 @@ pub(crate) async fn cancel(State(api): State<Api>) -> Result<Response, Problem> 
 
     let status = api.handle.status();
     Ok(ok_response(json(&status)))
-}
-
-async fn cancel_without_store(api: &Api) -> Result<Result<(), CancelRefused>, Stopped> {
-    let Some(queries) = &api.handle.operator.backup.launcher else {
-        return Ok(Err(CancelRefused::NotPending));
-    };
-
-    let (reply, result) = oneshot::channel();
-    queries
-        .send(RecoveryQuery::Cancel(reply))
-        .await
-        .map_err(|_| Stopped)?;
-    result.await.map_err(|_| Stopped)
 }
 
 /// Takes the report of the launcher (`exec`), and returns its instruction, such as a task to stage a copy of the data.
@@ -268,16 +256,11 @@ pub(crate) async fn report(
 
     // If the controller has no task for the launcher, a recovery without the store may have one. `Ranked` means that
     // this kind of server can be recovered so, and that no recovery through the store has begun.
-    if instruction.task.is_none()
-        && let Some(queries) = &backups.launcher
-        && survivor::support(&api.handle) == Support::Ranked
-    {
-        let (reply, task) = oneshot::channel();
-        queries
-            .send(RecoveryQuery::Launcher { launcher, reply })
-            .await
-            .map_err(|_| Stopped)?;
-        instruction.task = task.await.map_err(|_| Stopped)?;
+    if instruction.task.is_none() && survivor::support(&api.handle) == Support::Ranked {
+        instruction.task = api
+            .handle
+            .send_recovery_step(|reply| RecoveryCommand::Launcher { launcher, reply })
+            .await?;
     }
     Ok(ok_response(json(&instruction)))
 }

@@ -9,10 +9,7 @@ use chronik_backup::{
     Backup, BackupStore, StoreError,
     backup_state::{LauncherReport, Listing},
 };
-use chronik_core::bootstrap::CancelRefused;
-use chronik_rules::disaster_recovery::{
-    ControllerState, Encoding, Instruction, Launcher, Plan, Request, Task,
-};
+use chronik_rules::disaster_recovery::{ControllerState, Encoding, Instruction, Plan, Request};
 use chronik_servers::snapshots::Snapshots;
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -23,8 +20,6 @@ pub(crate) type Responder<T> = oneshot::Sender<Result<T, String>>;
 pub(crate) struct Backups {
     /// `None` without `--backup`.
     pub(crate) link: Option<BackupLink>,
-    /// The channel to the event loop, for a recovery without the store.
-    pub(crate) launcher: Option<mpsc::Sender<RecoveryQuery>>,
 }
 
 #[derive(Debug, Clone)]
@@ -63,17 +58,6 @@ pub(crate) enum BackupCommand {
     BackUp(Responder<Backup>),
     Restore(Request, Responder<Plan>),
     Cancel(Responder<()>),
-}
-
-/// A request to the event loop about a recovery without the store.
-#[derive(Debug)]
-pub(crate) enum RecoveryQuery {
-    /// A report of `exec`, which gets its task.
-    Launcher {
-        launcher: Box<Launcher>,
-        reply: oneshot::Sender<Option<Task>>,
-    },
-    Cancel(oneshot::Sender<Result<(), CancelRefused>>),
 }
 
 impl BackupLink {

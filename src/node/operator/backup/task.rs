@@ -20,11 +20,7 @@ use futures_util::{
 };
 use tokio::sync::mpsc;
 
-use self::{
-    host_update::{PendingUpdate, RecoveryEvents},
-    jobs::Jobs,
-    view::Observer,
-};
+use self::{host_update::RecoveryEvents, jobs::Jobs, view::Observer};
 use super::state::{BackupCommand, BackupLink, Responder};
 use crate::{
     config::Config,
@@ -49,7 +45,6 @@ pub(crate) struct BackupTask {
     pub(crate) link: BackupLink,
     controller: Box<Controller>,
     commands: mpsc::Receiver<BackupCommand>,
-    updates: mpsc::Sender<PendingUpdate>,
     events: RecoveryEvents,
     clients: Clients,
 }
@@ -66,26 +61,9 @@ struct Clients {
 }
 
 impl BackupTask {
-    /// Returns the task, if any, and its updates for the event loop. A copy must not touch its original's store.
-    pub(crate) fn connect(
-        config: &Config,
-        machine: &mut Machine,
-        is_copy: bool,
-    ) -> (Option<Self>, mpsc::Receiver<PendingUpdate>) {
-        let (updates, received) = mpsc::channel(1);
-        if is_copy {
-            return (None, received);
-        }
-        (Self::new(config, machine, updates), received)
-    }
-
     /// Creates the task, or returns `None` without `--backup` and for an observer. It also puts a hold on `machine`,
     /// which then takes part in no ballot and does not start its server until the controller lifts the hold.
-    fn new(
-        config: &Config,
-        machine: &mut Machine,
-        updates: mpsc::Sender<PendingUpdate>,
-    ) -> Option<Self> {
+    pub(crate) fn new(config: &Config, machine: &mut Machine) -> Option<Self> {
         let url = config.backup.url.as_ref()?;
         if config.role != Role::Server {
             return None;
@@ -112,7 +90,6 @@ impl BackupTask {
             link,
             controller,
             commands,
-            updates,
             events: RecoveryEvents::default(),
             clients: Clients::default(),
         })
@@ -151,7 +128,7 @@ impl BackupTask {
                     config: config.clone(),
                     providers: providers.clone(),
                 };
-                if let Some(job) = self.begin(action, jobs, &snapshot) {
+                if let Some(job) = self.begin(action, jobs, &handle, &snapshot) {
                     running_jobs.push(job);
                 }
             }
@@ -201,6 +178,7 @@ impl BackupTask {
         &mut self,
         action: Action,
         jobs: Jobs,
+        handle: &Handle,
         snapshot: &Arc<Snapshot>,
     ) -> Option<BoxFuture<'static, Event>> {
         Some(match action {
@@ -220,7 +198,7 @@ impl BackupTask {
                     let listing = self.link.listing.borrow();
                     listing.latest(record.cluster_id).map(Into::into)
                 });
-                host_update::send(self.updates.clone(), update, latest, event)
+                host_update::send(handle.clone(), update, latest, event)
                     .map(|(cluster, branch)| Event::Applied(cluster, branch))
                     .boxed()
             }

@@ -60,7 +60,6 @@ use crate::{
         Handle, HandleError, Stopped,
         live_config::LiveConfig,
         operator_requests::{ChangeRequester, QueuedChangeRequest},
-        planner_link::PlannerLink,
     },
     snapshot::Snapshot,
 };
@@ -157,7 +156,7 @@ impl Reconciler {
         }: LocalServer,
         configuration: LiveConfig,
         handle: Handle,
-        (requests, link): (mpsc::Receiver<QueuedChangeRequest>, PlannerLink),
+        requests: mpsc::Receiver<QueuedChangeRequest>,
     ) -> Self {
         let driver: Arc<dyn Driver> = driver.into();
         let config = configuration.now().config.clone();
@@ -181,13 +180,7 @@ impl Reconciler {
             .update(|state| state.server_health.settings = settings.tag(&handle.snapshot()));
 
         Self {
-            applier: ChangeApplier::new(
-                driver.clone(),
-                own.clone(),
-                configuration,
-                handle.clone(),
-                link,
-            ),
+            applier: ChangeApplier::new(driver.clone(), own.clone(), configuration, handle.clone()),
             error_log: ServerErrorLog::new(server.clone()),
             status: PolledServerStatus::unasked(server, driver.user()),
             port: PortWatch::new(&driver.place(), reports),

@@ -11,72 +11,72 @@ use chronik_core::{
 };
 use chronik_os::clock::now;
 use chronik_rules::disaster_recovery::{ControllerState, HostUpdate};
-use tokio::sync::{mpsc, oneshot};
 
 use crate::{
     api::backup::{BackupEntry, RecoveryTag},
+    handle::{
+        Handle,
+        recovery_command::{PendingUpdate, RecoveryCommand},
+    },
     notice::{self, Event},
     snapshot::Snapshot,
 };
 
-#[derive(Debug)]
-pub(crate) struct PendingUpdate {
-    update: HostUpdate,
-    latest: Option<BackupEntry>,
-    event: Option<Event>,
-    reply: oneshot::Sender<(Option<ClusterId>, Option<u64>)>,
-}
+/// Applies the update to the state machine, announces this host's recovery report in gossip, and tells the backup
+/// task in which cluster and branch the local server was last started. Returns the event to publish, if any.
+pub(crate) fn apply(
+    pending: PendingUpdate,
+    machine: &mut Machine,
+    by: &Author,
+    now: Instant,
+) -> Option<Event> {
+    let HostUpdate {
+        hold,
+        replaced,
+        adopt,
+        report,
+        announces_backup,
+    } = pending.update;
 
-impl PendingUpdate {
-    /// Applies the update to the state machine, announces this host's recovery report in gossip, and tells the backup
-    /// task in which cluster and branch the local server was last started. Returns the event to publish, if any.
-    pub(crate) fn apply(self, machine: &mut Machine, by: &Author, now: Instant) -> Option<Event> {
-        let HostUpdate {
-            hold,
-            replaced,
-            adopt,
-            report,
-            announces_backup,
-        } = self.update;
+    // A hold keeps the local server from starting. Unless the agent's state has a fault, the `replaced` clusters
+    // are abandoned, and the local server is declared the only voter of the restored cluster `adopt`, if that is
+    // new.
+    machine.bootstrap().set_hold(hold, now);
+    machine.replace_clusters(&replaced, adopt, by, now);
 
-        // A hold keeps the local server from starting. Unless the agent's state has a fault, the `replaced` clusters
-        // are abandoned, and the local server is declared the only voter of the restored cluster `adopt`, if that is
-        // new.
-        machine.bootstrap().set_hold(hold, now);
-        machine.replace_clusters(&replaced, adopt, by, now);
+    // A host that watches the store may also gossip the latest backup, for the hosts that do not list the store.
+    let latest = if announces_backup {
+        pending.latest
+    } else {
+        None
+    };
+    let tag = serde_json::to_string(&RecoveryTag { report, latest }).ok();
+    machine.set_tag(ReservedTag::Recovery, tag.as_deref(), now);
 
-        // A host that watches the store may also gossip the latest backup, for the hosts that do not list the store.
-        let latest = if announces_backup { self.latest } else { None };
-        let tag = serde_json::to_string(&RecoveryTag { report, latest }).ok();
-        machine.set_tag(ReservedTag::Recovery, tag.as_deref(), now);
-
-        let started_cluster = machine.bootstrap().started_cluster();
-        let branch = machine.branch();
-        // The task may have ended.
-        self.reply.send((started_cluster, branch)).ok();
-        self.event
-    }
+    let started_cluster = machine.bootstrap().started_cluster();
+    let branch = machine.branch();
+    // The task may have ended.
+    pending.reply.send((started_cluster, branch)).ok();
+    pending.event
 }
 
 /// Sends an update to the event loop, and waits until it is applied. Returns the cluster in which the local server was
 /// last started, and its branch. Never returns if the event loop drops the update, as it does while the agent is
 /// leaving.
 pub(super) async fn send(
-    updates: mpsc::Sender<PendingUpdate>,
+    handle: Handle,
     update: HostUpdate,
     latest: Option<BackupEntry>,
     event: Option<Event>,
 ) -> (Option<ClusterId>, Option<u64>) {
-    let (reply, applied) = oneshot::channel();
-    updates
-        .send(PendingUpdate {
+    let applied = handle.send_recovery_step(|reply| {
+        RecoveryCommand::Update(Box::new(PendingUpdate {
             update,
             latest,
             event,
             reply,
-        })
-        .await
-        .ok();
+        }))
+    });
     match applied.await {
         Ok(origin) => origin,
         Err(_) => std::future::pending().await,

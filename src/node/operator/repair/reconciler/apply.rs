@@ -37,10 +37,7 @@ use super::{
     replication::ReplicationMonitor,
     space_alarm,
 };
-use crate::handle::{
-    Handle, HandleError, MembershipRpcCommand, Stopped, live_config::LiveConfig,
-    planner_link::PlannerLink,
-};
+use crate::handle::{Handle, HandleError, MembershipRpcCommand, Stopped, live_config::LiveConfig};
 
 /// The cluster's members and waiting servers, to be published as part of the agent's state.
 #[derive(Debug, Default)]
@@ -68,7 +65,6 @@ pub(super) struct ChangeApplier {
     own_endpoints: Endpoints,
     configuration: LiveConfig,
     handle: Handle,
-    link: PlannerLink,
     planner: Box<Planner>,
     /// The cluster that the planner has observed.
     cluster_id: Option<ClusterId>,
@@ -87,14 +83,12 @@ impl ChangeApplier {
         own_endpoints: Endpoints,
         configuration: LiveConfig,
         handle: Handle,
-        link: PlannerLink,
     ) -> Self {
         Self {
             driver,
             own_endpoints,
             configuration,
             handle,
-            link,
             planner: Box::default(),
             cluster_id: None,
             refusals: RefusalTracker::default(),
@@ -118,8 +112,8 @@ impl ChangeApplier {
     /// only timed out recently, it still counts as up for this host's maintenance turn.
     pub(super) async fn skip_round(&mut self, is_slow: bool) -> Result<(), Stopped> {
         self.interval = POLL_INTERVAL;
-        self.link
-            .share(Update {
+        self.handle
+            .share_update(Update {
                 host: observe::host_report(&self.configuration.now().config, &self.handle, is_slow),
                 ..Update::default()
             })
@@ -207,7 +201,9 @@ impl ChangeApplier {
                     // An automatic removal is logged, and the other agents learn that the change is done. The next poll
                     // follows without the usual interval, unless this change keeps having no effect.
                     repair_log::record(&planned.records, Some(planned.waited), &self.handle);
-                    self.link.share(self.planner.applied(&plan, now())).await?;
+                    self.handle
+                        .share_update(self.planner.applied(&plan, now()))
+                        .await?;
                     let step = AwaitedStep::Change(change.clone());
                     self.interval = match self.planner.attempts.problem(&step) {
                         Some(_) => POLL_INTERVAL,
@@ -347,8 +343,8 @@ impl ChangeApplier {
 
         let surveyed_agents = checks.survey.clone().unwrap_or_default();
         let survey = self
-            .link
-            .survey(update, surveyed_agents, checks.about.clone());
+            .handle
+            .update_and_survey(update, surveyed_agents, checks.about.clone());
         // The last placement may be from before the server's start.
         let catch_up = self.handle.operator.repair.get().catch_up;
         let must_be_fresh = checks.placement || catch_up.is_pending();
@@ -407,8 +403,8 @@ impl ChangeApplier {
             None => BTreeSet::new(),
         };
         // The survey serves to share the plan's update with the agents in `announce_to`. Their reports are not used.
-        self.link
-            .survey(plan.update.clone(), announce_to, BTreeSet::new())
+        self.handle
+            .update_and_survey(plan.update.clone(), announce_to, BTreeSet::new())
             .await?;
 
         // Every member has room again, so etcd's NOSPACE alarm is cleared. This does nothing without `--auto-defrag`.

@@ -311,11 +311,7 @@ impl Case {
             .snapshots(&Default::default());
         let link = backup
             .map(|state| BackupLink::new(store, snapshots, state, tokio::sync::mpsc::channel(1).0));
-        Arc::make_mut(&mut api.handle).operator = OperatorState::new(Backups {
-            link,
-            launcher: None,
-        })
-        .into();
+        Arc::make_mut(&mut api.handle).operator = OperatorState::new(Backups { link }).into();
         let answers = snapshot.server.as_ref().is_some_and(|it| it.answers);
         let state = if answers {
             LocalServerState::Up
