@@ -1,6 +1,6 @@
 //! Runs the event loop: the one task that owns the state machine, the sockets and the clock. Each iteration of its
 //! `select!` has the same order: handle input, fire due timers, persist, send, publish. This file decides when
-//! each step runs, and `input_handlers` what an input does.
+//! each step runs, and its submodules what an input does.
 //!
 //! Gossip continues while a record is written. Only a new epoch is saved before anything is sent. A failed write is
 //! retried and reported as `fault`, and the core's `bootstrap/storage/write_failure` lets a voter resume meanwhile.
@@ -8,13 +8,16 @@
 //! If the loop stalls, a watchdog thread exits the process, which releases the state directory's lock.
 
 mod announcements;
-mod input_handlers;
+mod command_handlers;
+mod departure;
+mod gossip_events;
 mod leave;
 pub(super) mod membership_rpc;
 mod peers;
 pub(super) mod pending_replies;
 mod per_source_cpu_limit;
 mod planned_stop;
+mod provider_results;
 mod tcp;
 mod timerfd;
 mod udp;
@@ -28,6 +31,7 @@ use std::{
 use chronik_core::{
     gossip::Peer,
     machine::Machine,
+    node::RecordKind,
     signing::NodeKey,
     wire::{KeyChange, Keyring, MAX_DATAGRAM},
 };
@@ -486,6 +490,20 @@ impl EventLoop {
         {
             self.tcp
                 .handle_request(request, &mut self.machine, &mut self.replies, now);
+        }
+    }
+
+    /// Handles the result of a disk write.
+    fn handle_write_result(&mut self, written: CompletedWrite, now: Instant) {
+        // The disk may be slow, but it is not hung. A write of another record must not hide a hung write of the node's.
+        if written.kind() == RecordKind::Node {
+            self.liveness.heartbeat.beat();
+        }
+
+        self.persister
+            .handle_result(written, &mut self.machine, &mut self.replies, now);
+        if self.persister.is_reset() {
+            self.leave(now);
         }
     }
 

@@ -1,14 +1,13 @@
 //! Builds one agent from its parts, and runs its tasks until one of them ends.
 
-use std::{net::SocketAddr, sync::Arc};
+mod channels;
+mod listeners;
+mod startup;
+mod supervisor;
 
-use chronik_core::{
-    gossip::{self, Peer, Settings},
-    machine::Machine,
-    membership::ReservedTag,
-    string_enum::StringEnum as _,
-    wire::KeyChange,
-};
+use std::sync::Arc;
+
+use chronik_core::wire::KeyChange;
 use futures_util::{FutureExt as _, future::join};
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 use tokio::{
@@ -16,52 +15,46 @@ use tokio::{
     task::JoinSet,
 };
 
+use self::{
+    listeners::{ClientListeners, bind_listeners},
+    startup::{PreparedMachine, Startup},
+    supervisor::{FinishedTask, supervise},
+};
 use super::{
-    address::selection::{AddressHints, GossipBinding, bind_gossip, may_change_address},
+    address::selection::{AddressHints, bind_gossip, may_change_address},
     checks::{crash_watch::CrashWatch, endpoint_names, own_endpoints},
-    configuration::{core_settings, key_reload},
+    configuration::key_reload,
     error::AgentError,
-    event_loop::{AgentExit, EventLoop, EventLoopInputs, EventLoopOutputs, membership_rpc},
+    event_loop::{AgentExit, EventLoop},
     events::{
         dispatch::Dispatcher,
         handler::{self, Handler},
         user_events::UserEventTask,
     },
     gossip_runtime::GossipRuntime,
-    pending_key::{self, KeyUse},
+    pending_key::KeyUse,
     publishing::publish_snapshots::{Publisher, SnapshotSources},
     quarantine::Clearance,
-    seeds::{cloud_tags, provider_updates, seed_polling},
+    seeds::{cloud_tags, seed_polling},
     state::{
-        load::{StartupState, load_startup_state},
         persist::StatePersister,
-        restore::{
-            prepare_machine, restore_recovery, start_gossip, start_succession, trust_settings,
-        },
+        restore::{restore_recovery, start_succession},
     },
     system::{clock, new_key, system_rng},
 };
 use crate::{
     config::Config,
-    handle::{Command, Handle, live_config::LiveConfig, peers_link::PeersLink},
+    handle::{Handle, LoopChannels, live_config::LiveConfig},
     http,
-    net::{
-        advertise::{self, Advertised, ListenAddrs},
-        sockets::Sockets,
-        transport,
-    },
+    net::transport,
     operator::{
         Operator,
         repair::{history_store, reconciler::LocalServer},
     },
     retry_join::{ProviderPoller, SeedUpdate},
     services::own_checks::OwnChecks,
-    snapshot::{AgentStartupInfo, Clock, Snapshot},
-    storage::{api_token::Token, drain_record, peer_ids, state_dir::StateDir},
+    storage::{api_token::Token, state_dir::StateDir},
 };
-
-/// Capacity of each channel between tasks. A sender waits if the channel is full.
-const CHANNEL_CAPACITY: usize = 256;
 
 /// An agent with its sockets and its state, ready to run.
 #[derive(Debug)]
@@ -91,14 +84,6 @@ pub struct Agent {
     gossip_runtime: GossipRuntime,
 }
 
-/// The sockets on which the agent serves its clients.
-#[derive(Debug)]
-struct ClientListeners {
-    http: Vec<http::Listener>,
-    #[cfg(feature = "dns")]
-    dns: Option<crate::dns::DnsServer>,
-}
-
 impl Agent {
     /// Binds all sockets and loads the state, so that startup errors are detected before the node joins. If the state
     /// belongs to another host, this first searches for its original, which takes a few seconds.
@@ -126,180 +111,69 @@ impl Agent {
         hints: &AddressHints,
         key_use: KeyUse,
     ) -> Result<Self, AgentError> {
-        // Lock the state directory, and bind every socket. `clearance` says whether the stored identity may be used at
-        // the advertised address. `quarantine` is `Some` if it may not.
         let config = configuration.now().config.clone();
         let state = StateDir::open(&config.state_dir)?;
         let listeners = bind_listeners(&config).await?;
         let gossip_runtime = GossipRuntime::start()?;
         let binding = Box::pin(bind_gossip(&config, &state, hints));
-        let GossipBinding {
-            sockets,
-            advertised,
-            is_outer,
-            clearance,
-        } = gossip_runtime.adopt(binding).await?;
-        let Sockets {
-            datagrams,
-            tcp,
-            addr: bound,
-        } = sockets;
-        let quarantine = clearance.quarantine();
+        let binding = gossip_runtime.adopt(binding).await?;
+        let is_quarantined = binding.clearance.quarantine().is_some();
+
         let started = clock();
-        let mut rng: StdRng = StdRng::from_rng(&mut system_rng());
-
-        // Load the node's identity, after converting a state file from before nodes had keys. `cached` are the peers'
-        // addresses from the previous run, and `on_disk` says whether this run's state has been saved.
-        let mut metadata = core_settings::metadata(&config, advertised.addr);
-        state.migrate(|old| {
-            old.migrate(new_key(), &config.cluster, config.role, &metadata.endpoints)
-        })?;
-        let StartupState {
-            node,
-            previous_epoch,
-            cached,
-            on_disk,
-        } = load_startup_state(&state, &config, &clearance, started)?;
-
-        // A drained host must not be listed even by its first record and snapshot.
-        let is_draining = drain_record::exists(&config.state_dir);
-        if is_draining {
-            tracing::info!("this host is still drained, so clients are not sent to it");
-            own_endpoints::mark_draining(&mut metadata);
-        }
-
-        // In quarantine, the agent gossips under a derived cluster name, so that it meets only other copies.
-        let cluster = match quarantine {
-            Some(quarantine) => quarantine.cluster_name(&config),
-            None => config.cluster.clone(),
+        let mut rng = StdRng::from_rng(&mut system_rng());
+        let startup = Startup {
+            config: &config,
+            state: &state,
+            binding: &binding,
+            started,
         };
-        let may_hold_key_back =
-            key_use == KeyUse::AfterRollout && quarantine.is_none() && !cached.is_empty();
-        let pending_key = if may_hold_key_back {
-            pending_key::new_key_id(&config)?
-        } else {
-            None
-        };
-        let encryption = match pending_key {
-            Some(_) => None,
-            None => key_reload::load_at_startup(&config, bound, &mut system_rng())?,
-        };
-        pending_key::record(&config, encryption.is_none());
 
-        let settings = Settings {
-            cluster,
-            timing: core_settings::timing(&config),
-            key: node.bootstrap.key.clone(),
-            addr: advertised.addr,
-            epoch: node.epoch,
-            former: previous_epoch,
-            metadata,
-            cached,
-            encryption,
-            read_record: gossip::Record::read,
-            seed: rng.next_u64(),
-        };
-        // This is true if the address was chosen automatically, and no cluster's configuration can name this node yet.
-        // The agent may then move to an address to which the seeds point.
-        let may_change_address = may_change_address(&config, &node);
-        let has_started_server = node.bootstrap.has_started_server();
+        let node = startup.load_node(key_use, &mut rng)?;
+        let may_change_address = may_change_address(&config, &node.record);
+        let has_started_server = node.record.bootstrap.has_started_server();
+        let has_pending_key = node.pending_key.is_some();
+        let has_run_before = node.settings.former.is_some();
+        let is_draining = node.is_draining;
 
-        // `LocalServer` holds the driver, and is `None` without `--server`. An agent in quarantine may be a copy of
-        // another node, so it does not manage the local server.
-        let mut server = LocalServer::new(&config, &settings);
-        if quarantine.is_some() {
-            server = None;
-        }
+        // An agent in quarantine may be a copy of another node, so it does not manage the local server.
+        let server = LocalServer::new(&config, &node.settings).filter(|_| !is_quarantined);
         let driver = server.as_ref().map(|server| &*server.driver);
 
-        // Create the state machine. A former copy that has yet to find its new cluster may only join one, whatever the
-        // configuration allows.
-        let mut bootstrap = core_settings::bootstrap_config(&config, &settings, driver);
-        bootstrap.admission = clearance.restrict(config.admission);
-        let remembered = peer_ids::load(&config.state_dir, &settings.cached);
-        let gossip = start_gossip(settings, &config, &remembered, started.instant)?;
-        let machine_rng = StdRng::from_rng(&mut rng);
-        let mut machine = Machine::new(gossip, bootstrap, node, machine_rng, started.instant);
-        machine.limit_trust(trust_settings(&config, &remembered)?);
-        if let Some(id) = pending_key {
-            machine.set_tag(
-                ReservedTag::PendingKey,
-                Some(&id.to_string()),
-                started.instant,
-            );
-        }
-
-        // There is one poller for each `--retry-join` spec, and an invalid spec fails the start.
-        let pollers = seed_polling::create_pollers(&config, bound, &mut rng)?;
-        let about = Arc::new(log_startup(
-            &config,
-            machine.me(),
-            bound,
-            &advertised,
-            started,
-        ));
-        // Before its first input, the machine learns that no provider has answered, whether its state is unsaved or
-        // unusable, and the stored history of membership changes. It also gets back a stored `voters recover` request,
-        // if this kind of server recovers at its next start.
-        prepare_machine(&mut machine, &about, &pollers, on_disk);
+        let PreparedMachine {
+            mut machine,
+            about,
+            pollers,
+            remembered,
+        } = startup.create_machine(node, driver, &mut rng)?;
         history_store::restore(&mut machine, &config.state_dir, started.instant);
         restore_recovery(&mut machine, &state, driver, started);
-
-        // Connect the other tasks to the event loop.
-        let (command_tx, command_rx) = mpsc::channel(CHANNEL_CAPACITY);
-        let (request_tx, request_rx) = mpsc::channel(CHANNEL_CAPACITY);
-        let (update_tx, update_rx) = mpsc::channel(CHANNEL_CAPACITY);
-        let (peers_link, seats) = PeersLink::new(command_tx.clone());
-        let (change_tx, change_rx) = mpsc::channel(membership_rpc::MAX_QUEUED_REQUESTS);
-        let (key_change_tx, key_change_rx) = mpsc::channel(key_reload::MAX_QUEUED_CHANGES);
+        let has_succession =
+            start_succession(&mut machine, &config, rng.next_u64(), started.instant);
 
         // A driver polls its server. Without a driver, a crash is noticed by watching the server's ports.
         let crash_watch = driver.is_none().then(CrashWatch::default);
-        let has_succession =
-            start_succession(&mut machine, &config, rng.next_u64(), started.instant);
-        let inputs = EventLoopInputs {
-            datagrams,
-            commands: command_rx,
-            requests: request_rx,
-            provider_updates: provider_updates::ProviderUpdates::new(update_rx),
-            crash_watch,
-        };
-        let outputs = EventLoopOutputs {
-            key_changes: key_change_tx,
-            change_requests: change_tx,
-            seats,
-        };
+        let (inputs, outputs, ends) = channels::connect(binding.sockets.datagrams, crash_watch);
+        let (operator, loop_hooks) = Operator::new(
+            &config,
+            &mut machine,
+            server,
+            ends.change_requests,
+            is_quarantined,
+        );
 
-        let is_quarantined = quarantine.is_some();
-        // The operator holds the tasks that manage the server. `loop_hooks` is the part of it that runs inside the
-        // event loop. In quarantine, the operator gets no backup task, because the node may be a copy.
-        let (operator, loop_hooks) =
-            Operator::new(&config, &mut machine, server, change_rx, is_quarantined);
-
-        // The publisher makes the first snapshot. The handle reads the snapshots, sends commands to the event loop, and
-        // carries the operator's state.
         let sources = SnapshotSources::new(&about, &pollers, loop_hooks, &remembered);
         let (publisher, snapshots) = Publisher::new(&machine, about, &sources);
-        let mut handle = operator.attach(create_handle(snapshots, command_tx, &sources, &config));
-        handle.peers = peers_link;
-        let channels = &handle.channels;
-        channels.is_draining.send_replace(is_draining);
-        channels.replace_after.send_replace(config.replace_failed.0);
-        channels
-            .has_started_up
-            .send_replace(previous_epoch.is_some());
+        let mut handle = operator.attach(Handle::new(snapshots, ends.commands));
+        handle.peers = ends.peers;
+        handle.channels = sources.channels.clone();
+        set_initial_values(&handle.channels, &config, is_draining, has_run_before);
         cloud_tags::restore(&config.state_dir, &pollers, &handle);
 
         // The event loop's timer belongs to the runtime in which it is created.
         let entered = gossip_runtime.handle().enter();
+        let persister = StatePersister::new(state, has_succession);
         let event_loop = Box::new(EventLoop::new(
-            machine,
-            StatePersister::new(state, has_succession),
-            inputs,
-            sources,
-            publisher,
-            outputs,
-            new_key,
+            machine, persister, inputs, sources, publisher, outputs, new_key,
         ));
         drop(entered);
 
@@ -309,16 +183,16 @@ impl Agent {
             pollers: (pollers, rng),
             operator,
             listeners,
-            streams: tcp,
-            requests: request_tx,
-            updates: update_tx,
-            changed_keys: key_change_rx,
+            streams: binding.sockets.tcp,
+            requests: ends.requests,
+            updates: ends.updates,
+            changed_keys: ends.changed_keys,
             handle,
-            clearance,
+            clearance: binding.clearance,
             may_change_address,
-            is_outer,
+            is_outer: binding.is_outer,
             has_started_server,
-            has_pending_key: pending_key.is_some(),
+            has_pending_key,
             gossip_runtime,
         })
     }
@@ -457,113 +331,19 @@ impl Agent {
     }
 }
 
-/// Waits for the first task to end, and then stops the others. It is an error unless that task is the event loop.
-async fn supervise(
-    tasks: &mut JoinSet<FinishedTask>,
-    api_stop: &watch::Sender<bool>,
-) -> Result<AgentExit, AgentError> {
-    let first = tasks.join_next().await.transpose()?;
-    api_stop.send_replace(true);
-
-    let exit = match first {
-        Some(FinishedTask::EventLoop(event_loop, exit)) => {
-            // Drop the event loop only now. Dropping it ends the other tasks, and one of them could appear to have
-            // exited first.
-            drop(event_loop);
-            exit
-        }
-        Some(FinishedTask::Api) => return Err(AgentError::TaskEnded("API")),
-        Some(FinishedTask::Other(task)) => return Err(AgentError::TaskEnded(task)),
-        None => return Err(AgentError::TaskEnded("only")),
-    };
-
-    // Only the API has work to finish: its in-flight responses, which take at most a second.
-    while let Some(task) = tasks.join_next().await.transpose()? {
-        if matches!(task, FinishedTask::Api) {
-            break;
-        }
-    }
-
-    // The agent may restart in this process and bind the same addresses, so the sockets must be closed first.
-    tasks.shutdown().await;
-    Ok(exit)
-}
-
-/// Creates the handle, which shares the event loop's channels.
-fn create_handle(
-    snapshots: watch::Receiver<Arc<Snapshot>>,
-    commands: mpsc::Sender<Command>,
-    sources: &SnapshotSources,
+/// Gives the channels the values that follow from the configuration and the stored state.
+fn set_initial_values(
+    channels: &LoopChannels,
     config: &Config,
-) -> Handle {
-    let mut handle = Handle::new(snapshots, commands);
-    handle.channels = sources.channels.clone();
-
+    is_draining: bool,
+    has_run_before: bool,
+) {
     let has_clients = config.dns.is_some() || !config.reactions.is_empty();
-    handle.channels.has_clients.send_replace(has_clients);
-
     let checks = OwnChecks::new(&config.member.endpoint_checks);
-    handle.channels.endpoint_checks.send_replace(checks);
-    handle
-}
 
-async fn bind_listeners(config: &Config) -> Result<ClientListeners, AgentError> {
-    let addrs = ListenAddrs::of(config, &advertise::interfaces()?);
-    let mut listeners = http::bind(&addrs.http).await?;
-    if let Some(addr) = addrs.metrics {
-        listeners.push(http::bind_metrics(addr).await?);
-    }
-    Ok(ClientListeners {
-        http: listeners,
-        #[cfg(feature = "dns")]
-        dns: crate::dns::DnsServer::bind(addrs.dns).await?,
-    })
-}
-
-/// A task that has ended.
-enum FinishedTask {
-    EventLoop(Box<EventLoop>, AgentExit),
-    Api,
-    /// Any other task, with its name for the error message.
-    Other(&'static str),
-}
-
-/// Logs the startup message and returns the facts that stay fixed for this run.
-fn log_startup(
-    config: &Config,
-    me: &Peer,
-    bound: SocketAddr,
-    advertised: &Advertised,
-    started: Clock,
-) -> AgentStartupInfo {
-    tracing::info!(
-        version = env!("CARGO_PKG_VERSION"),
-        node = %me.id,
-        name = %config.node_name,
-        cluster = %config.cluster,
-        epoch = me.epoch().0,
-        %bound,
-        advertised = %advertised.addr,
-        because = advertised.because,
-        "started"
-    );
-    if advertised.addr.ip().is_loopback() && bound.ip().is_unspecified() {
-        tracing::warn!(
-            advertised = %advertised.addr,
-            "this host has no address that others could reach: \
-             assign one, and the agent will use it within seconds"
-        );
-    }
-
-    AgentStartupInfo {
-        id: me.id,
-        epoch: me.epoch(),
-        cluster: config.cluster.clone(),
-        bound,
-        advertised: advertised.addr,
-        advertised_because: advertised.because.clone(),
-        state_dir: config.state_dir.display().to_string(),
-        profile: config.profile.word(),
-        started,
-    }
+    channels.has_clients.send_replace(has_clients);
+    channels.endpoint_checks.send_replace(checks);
+    channels.is_draining.send_replace(is_draining);
+    channels.replace_after.send_replace(config.replace_failed.0);
+    channels.has_started_up.send_replace(has_run_before);
 }

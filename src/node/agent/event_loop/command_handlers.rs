@@ -1,25 +1,21 @@
-//! Acts on the event loop's inputs: commands, the providers' results, completed writes and gossip's events.
+//! Carries out the commands that the API and the other tasks send to the event loop.
 
 use std::{net::SocketAddr, time::Instant};
 
 use chronik_core::{
     bootstrap::{
-        Author, AuthorName, DataLoss, Decision, EstablishedReport, GoneTarget, NodeRecord, Reason,
+        Author, AuthorName, DataLoss, Decision, EstablishedReport, GoneTarget, NodeRecord,
         ResetRefused, ServerReport,
     },
-    gossip::Event,
     membership::former_id,
-    node::{NodeId, PersonName, RecordKind},
-    seats::HANDOVER_TIMEOUT,
+    node::{NodeId, PersonName},
 };
 use chronik_servers::PolledServerStatus;
 use tokio::sync::oneshot;
 
-use super::{EventLoop, leave::LEAVE_ANNOUNCE_TIMEOUT, peers};
+use super::{EventLoop, peers};
 use crate::{
-    agent::state::write::CompletedWrite,
     handle::{ClusterResolution, Command, ConfigureCommand, HandleError, JoinOutcome, Reply},
-    retry_join::SeedUpdate,
     snapshot::Clock,
 };
 
@@ -330,155 +326,5 @@ impl EventLoop {
         self.machine.membership_rpc().note_applied(applied);
 
         self.publisher.update_server(status, now);
-    }
-
-    /// Stores the provider update `first`, and all that are queued behind it.
-    pub(super) fn handle_provider_updates(&mut self, first: SeedUpdate, now: Instant) {
-        // `update` returns true if the update carries a new poll, and not just another change of status.
-        let mut has_polled = self.sources.providers.update(first);
-        while let Some(update) = self.inputs.provider_updates.try_recv(now) {
-            has_polled |= self.sources.providers.update(update);
-        }
-
-        // Applying results rescans all seeds and starts a round of dials, so do it once for all providers.
-        if has_polled {
-            // A long rescan pauses the queue of updates, so that the loop has time for its other work.
-            let before_rescan = now.elapsed();
-            self.apply_provider_results(now);
-            let after_rescan = now.elapsed();
-
-            self.inputs
-                .provider_updates
-                .record_rescan(after_rescan - before_rescan, now + after_rescan);
-        }
-    }
-
-    /// Passes the providers' current seeds, zone and region to the state machine.
-    fn apply_provider_results(&mut self, now: Instant) {
-        self.sources
-            .providers
-            .announce_location(&mut self.machine, now);
-        // The first join must not offer an address that a container bridge may hide.
-        if self.announcer.bridge_watch.is_some() && self.leaving.deadline.is_none() {
-            self.announcer
-                .apply(&mut self.machine, &mut self.sources, now);
-        }
-
-        let providers = self.sources.channels.seeds.borrow();
-        self.machine.set_providers(&providers, now);
-    }
-
-    /// Handles the result of a disk write.
-    pub(super) fn handle_write_result(&mut self, written: CompletedWrite, now: Instant) {
-        // The disk may be slow, but it is not hung. A write of another record must not hide a hung write of the node's.
-        if written.kind() == RecordKind::Node {
-            self.liveness.heartbeat.beat();
-        }
-
-        self.persister
-            .handle_result(written, &mut self.machine, &mut self.replies, now);
-        if self.persister.is_reset() {
-            self.leave(now);
-        }
-    }
-
-    /// Acts on an event from gossip.
-    pub(super) fn handle_event(&mut self, event: Event, now: Instant) {
-        match event {
-            Event::JoinEnded(join, outcomes) => {
-                let outcomes = outcomes
-                    .into_iter()
-                    .map(|(addr, error)| JoinOutcome { addr, error })
-                    .collect();
-                // The client's next read must show the members that it has joined.
-                self.publisher.refresh(now);
-                self.replies.join_ended(join, outcomes);
-            }
-            Event::RecordAccepted(stamp) => self.replies.record_accepted(stamp),
-            Event::KeysAnswered(query, answers) => self.replies.keys_answered(query, answers),
-            Event::ChangeKeys(change) => {
-                // The task that owns the key file applies the change. If its queue is full or closed, an error is
-                // recorded, and the current keys stay in use.
-                let queued = self.key_changes.try_send(change);
-                if queued.is_err() {
-                    let error = "too many gossip key changes at once: try again".to_owned();
-                    self.machine.set_keyring(Err(error));
-                }
-            }
-            Event::Left => self.leaving.is_done = true,
-            // Another process has used this node's key. `renew_key` restarts the agent under a new id, unless the
-            // bootstrap state depends on the current one.
-            Event::ForeignLife(_) => self.renew_key(),
-            // A running agent has this node's id. The one that started later stops gossiping, and `stopped` is true if
-            // that is this one. The key is no longer unique to either, so each takes a new one if its state allows.
-            Event::DuplicateId { addr, stopped } => {
-                tracing::error!(other = %addr, stopped, "{}", Reason::DuplicateId { addr });
-                self.renew_key();
-                self.publisher.refresh(now);
-            }
-            Event::DuplicateGone => {
-                tracing::info!("the duplicate agent that was using this node's id is gone");
-                self.publisher.refresh(now);
-            }
-            // The state machine handles these two itself.
-            Event::SaveEpoch(_) | Event::BootstrapMessage(..) => {}
-        }
-    }
-
-    /// Restarts the agent with a new key and node id, after another process was found to have used the current key.
-    /// That happens if the state directory was copied or restored. Does nothing if the bootstrap state depends on the
-    /// current id.
-    fn renew_key(&mut self) {
-        if let Some(record) = self.machine.bootstrap().afresh((self.new_key)()) {
-            tracing::warn!(
-                node = %record.node_id(),
-                "another agent has this node's key; continuing under a new node id"
-            );
-            let record = NodeRecord {
-                epoch: self.about.epoch,
-                bootstrap: record,
-            };
-            self.persister.queue_reset(record, None);
-        }
-    }
-
-    /// Leaves the cluster, but first hands this node's vote over if a host is waiting for one.
-    pub(super) fn stop(&mut self, now: Instant) {
-        if self.leaving.deadline.is_some() || self.leaving.handover_deadline.is_some() {
-            return;
-        }
-        if !self.machine.can_hand_over() {
-            return self.leave(now);
-        }
-
-        tracing::info!("handing this agent's vote over before it leaves");
-        self.leaving.handover_deadline = Some(now + HANDOVER_TIMEOUT);
-        self.machine.begin_handover();
-    }
-
-    /// Begins the leave once the handover has succeeded, has become impossible or has timed out.
-    pub(super) fn leave_after_handover(&mut self, now: Instant) {
-        let Some(deadline) = self.leaving.handover_deadline else {
-            return;
-        };
-        if self.machine.can_hand_over() {
-            if now < deadline {
-                return;
-            }
-            tracing::warn!("no waiting host has taken this agent's vote in time");
-        }
-
-        self.leave(now);
-        self.machine.finish_input(now);
-    }
-
-    fn leave(&mut self, now: Instant) {
-        self.leaving.handover_deadline = None;
-        if self.leaving.deadline.is_none() {
-            tracing::info!("leaving the cluster");
-            self.leaving.deadline = Some(now + LEAVE_ANNOUNCE_TIMEOUT);
-            self.publisher.refresh(now);
-            self.machine.leave(now);
-        }
     }
 }
