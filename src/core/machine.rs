@@ -14,6 +14,7 @@ mod persist;
 mod recovery;
 mod refresh_schedule;
 mod rpc_dispatch;
+mod saving;
 mod seat_requests;
 mod seat_updates;
 mod server_liveness;

@@ -23,7 +23,7 @@ pub struct Roster {
     /// The present voters as the decision takes them, if they are not the initial members.
     pub successors: Option<Successors>,
     /// True if a launcher starts the local server only on an answer about its seat.
-    pub(crate) follows_seats: bool,
+    pub follows_seats: bool,
     /// The state of that list. Apart from the evidence about missing voters, it describes only the agents' own.
     pub list: ListState,
     /// Where the voters run, or last ran.
