@@ -46,7 +46,7 @@ use self::{
 pub use self::{former_host::FormerHost, own_tags::LAST_ZONE_TAG};
 pub use self::{
     peer_view::{Seed, zone_of},
-    persist::Save,
+    persist::{RecordKind, Save},
     rpc_dispatch::way_to,
 };
 use crate::{
@@ -491,7 +491,11 @@ impl Machine {
         // The decision shows whether the server's heartbeats come from a process that only waits, and so is not up.
         self.server
             .record_decision(&self.bootstrap, &self.start.decision);
+        let seats = self.seats_version();
         self.update_succession(now);
+        if self.seats_version() != seats {
+            self.update_start(now);
+        }
         self.publish_bootstrap_summary(now);
         // This recomputes the bootstrap status and the quorum for API readers.
         self.refresh(now);
@@ -702,7 +706,7 @@ impl Machine {
     }
 
     /// Lets this node take part in the succession of voters, continuing from the `stored` record. The caller must then
-    /// store each record from [`Self::poll_succession_save`]. `seed` must be random.
+    /// store each record from [`Self::poll_save`]. `seed` must be random.
     pub fn start_succession(
         &mut self,
         participation: Participation,

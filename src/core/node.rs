@@ -136,15 +136,6 @@ impl fmt::Display for Epoch {
     }
 }
 
-/// One of the records that a node keeps on disk. Each has files of its own, so either can be written without the other.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RecordKind {
-    /// The node's identity, its epoch and its bootstrap state.
-    Node,
-    /// The voters that the agents have agreed on, and this node's vote on the next list.
-    Succession,
-}
-
 /// The error returned when a name, id or address fails validation.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{value:?} is not a valid {what}: {rule}")]

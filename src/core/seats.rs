@@ -12,6 +12,7 @@
 //! - `seat_list` orders and numbers the voters, `copy_state` says which of them have data, and `heirs` returns data to its seat.
 //!   `creator` chooses the host that creates the server's cluster. `seating`, `seat_changes` and `data_problem` apply these
 //!   to one node's view.
+//! - `server_requests` notes what the local server asks for, and `route` how it starts. `start` answers it.
 //! - `messages` handles what the peers send, and `saving` what is stored.
 //! - `copies` says whether a host may go, `recheck` has the copies that stay checked again, and `planned_stop` marks its seat.
 //! - `renewal` starts a new list without a live majority, from the inventories that `operator/cloud/inventory` takes.
@@ -49,6 +50,7 @@ mod recheck;
 mod record;
 mod renewal;
 mod restart;
+mod route;
 mod saving;
 mod schedule;
 mod seat_changes;
@@ -108,7 +110,7 @@ pub(crate) use self::{
     view::SuccessionView,
 };
 use crate::{
-    bootstrap::{Cluster, ClusterId, DisplayList, InitialConfig, StartHistory, Voter},
+    bootstrap::{Cluster, ClusterId, DisplayList, InitialConfig, Voter},
     membership::Membership,
     node::NodeId,
 };
@@ -305,13 +307,12 @@ impl Succession {
         // A voter that is leaving permanently is announced while it is still alive.
         let lacks_voter = !self.departures.gone.is_empty()
             || policy.live_voters().count() < policy.list.voters.len();
-        let history = view.bootstrap.start_history(view.cluster.id);
         let claim = seating.claim(now);
         let is_retiring = seating.is_retiring();
         let has_other_directory = is_voter && self.intent.server.has_other_directory;
 
         let notes = Notes {
-            has_polled: is_voter && history.is_some_and(StartHistory::has_given_decision),
+            has_polled: is_voter && seating.local_server(now).may_bootstrap(),
             awaits_creator: is_voter
                 && self.intent.server.waits_until.is_some()
                 && !seating.seats.creation.may_have_data,
@@ -345,6 +346,7 @@ impl Succession {
             self.new_until = None;
             self.review_at = None;
             self.intent.server.waits_until = None;
+            self.intent.server.route.asks_until = None;
             self.inquiry = Inquiry::default();
             self.renewal = None;
             return;
@@ -399,6 +401,7 @@ impl Succession {
             self.new_until,
             self.review_at,
             self.intent.server.waits_until,
+            self.intent.server.route.asks_until,
             renewal,
         ];
         deadlines.into_iter().flatten().min()
@@ -414,7 +417,7 @@ impl Succession {
     }
 
     /// Returns true while a ballot that this node has taken part in could still change the seats.
-    pub(crate) fn is_undecided(&self) -> bool {
+    fn is_undecided(&self) -> bool {
         self.consensus()
             .is_some_and(|consensus| consensus.state().promised.is_some())
     }
@@ -454,6 +457,7 @@ impl Succession {
             intent: &self.intent.server,
             presented: self.presented,
             planned_stop: self.intent.planned_stop,
+            is_undecided: self.is_undecided(),
             rechecks: &self.rechecks,
             view,
         })

@@ -6,7 +6,7 @@
 //! - `decision_table` chooses the decision. It draws on `conflicts`, `local_data` and `reused_endpoint` for the reasons to
 //!   wait, and on `group` for the answer. `replaced_founders` adapts it to the present voters.
 //! - `holds` and `rollback` delay a start that is otherwise allowed. `warnings` do not.
-//! - `seat` answers a server that starts from its seat.
+//! - `seat` answers a server that starts from its seat, and `seat_decision` makes the decision agree with that.
 //! - `requests` records the server's reports, and the answers that it is given.
 
 mod conflicts;
@@ -23,6 +23,7 @@ mod requests;
 mod reused_endpoint;
 mod rollback;
 mod seat;
+mod seat_decision;
 mod warnings;
 
 #[cfg(test)]

@@ -13,7 +13,6 @@ use crate::support::{
 const TIMEOUT: Duration = Duration::from_secs(30);
 const HAS_DATA: &str = r#"{"has_state":true}"#;
 
-/// These are the two calls of release 0.9.0.
 #[test]
 fn lowest_seat_creates_the_cluster_until_it_reports_data() {
     let founders = start_founders();
@@ -36,6 +35,32 @@ fn lowest_seat_creates_the_cluster_until_it_reports_data() {
     for agent in &founders {
         wait_until_healthy(agent);
     }
+}
+
+#[test]
+fn reads_do_not_keep_the_command_from_creating_and_both_routes_agree() {
+    let founders = start_founders();
+    let decision_of = |agent: &AgentProcess| agent.get("/v1/bootstrap").json()["decision"].clone();
+    for agent in &founders {
+        poll_until(TIMEOUT, || match decision_of(agent) {
+            decision if decision == "bootstrap" => Ok(()),
+            decision => Err(decision.to_string()),
+        });
+    }
+
+    let second = &founders[1];
+    let empty = r#"{"has_state":false}"#;
+    assert_eq!(second.post("/v1/peers", empty).status(), 503);
+    let waiting = second.get("/v1/bootstrap").json();
+    assert_eq!(waiting["decision"], "wait");
+    assert_eq!(waiting["reasons"][0]["cause"], "seat");
+    assert_succeeds(second, "wait --for vote --timeout 5s");
+
+    let _dirs = start_cluster(founders.each_ref());
+    assert_eq!(
+        founders.each_ref().map(decision_of),
+        ["resume", "join", "join"]
+    );
 }
 
 #[test]

@@ -107,3 +107,15 @@ def test_trial_by_root_admits_only_the_owner_of_the_data(cluster):
     statuses = [host.check(f"setpriv --reuid {uid} {report}") for uid in (65533, 65534)]
 
     assert [status == "403" for status in statuses] == [True, False], statuses
+
+
+def test_read_by_another_user_than_the_servers_only_looks(cluster):
+    host = cluster.add_host("chronik-agent --bootstrap-expect 1").start()
+    host.wait_for("/v1/quorum", has_quorum=True)
+    report = """-X PUT -H 'Content-Type: application/json' -d '{"has_state":false}' 127.0.0.1:7947/v1/server"""
+    host.check(f"setpriv --reuid 65534 curl -fsS {report}")
+
+    def creates(uid):
+        return json.loads(host.check(f"setpriv --reuid {uid} curl -fsS 127.0.0.1:7947/v1/peers"))["create"]
+
+    assert [creates(uid) for uid in (65533, 65533, 65534)] == [False, False, True]

@@ -4,8 +4,9 @@ use std::net::SocketAddr;
 
 use super::reason::Reason;
 use crate::{
-    bootstrap::cluster::{Voter, initial_config::Founder},
+    bootstrap::cluster::{Cluster, Voter, initial_config::Founder},
     cluster_id::ClusterId,
+    node::NodeId,
 };
 
 /// The instruction for the local server: wait, bootstrap, resume, join, or stop because of a conflict.
@@ -90,6 +91,18 @@ pub struct LocalServerRole {
     /// The server's member number, the same on every node. Initial cluster members are numbered from 1; other servers
     /// get a number on admission, if the server numbers its members.
     pub ordinal: Option<u16>,
+}
+
+impl Cluster {
+    /// Returns the role of the server whose agent is `id`.
+    pub fn role_of(&self, id: NodeId) -> LocalServerRole {
+        let entry = self.voters.iter().find(|voter| voter.id == Some(id));
+        LocalServerRole {
+            founder: self.has_founder(id),
+            voter: entry.is_some(),
+            ordinal: entry.and_then(|voter| voter.ordinal),
+        }
+    }
 }
 
 /// A conflict that needs an operator: a split brain, or two agents with the same node id.

@@ -408,6 +408,10 @@ impl DecisionInputs {
         self.server = Some(report);
     }
 
+    pub(crate) fn is_starting(&self) -> bool {
+        self.is_starting
+    }
+
     pub(crate) fn set_starting(&mut self, is_starting: bool) {
         self.is_starting = is_starting;
     }

@@ -2,9 +2,18 @@
 
 use crate::{
     bootstrap::{NodeRecord, UnsavedRecord},
-    node::{Epoch, RecordKind},
+    node::Epoch,
     seats::SuccessionRecord,
 };
+
+/// One of the records that a node keeps on disk. Each has files of its own, so either can be written without the other.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RecordKind {
+    /// The node's identity, its epoch and its bootstrap state.
+    Node,
+    /// The voters that the agents have agreed on, and this node's vote on the next list.
+    Succession,
+}
 
 /// A pending write of one of the node's records.
 #[derive(Debug)]
@@ -46,11 +55,6 @@ impl Save {
             Record::Succession(record) => Some(SuccessionRecord::clone(record)),
         }
     }
-
-    #[cfg(test)]
-    pub(super) fn record(&self) -> NodeRecord {
-        self.node_record().expect("the node's record has changed")
-    }
 }
 
 /// This node's current epoch (start timestamp), and whether it has been written to disk.
@@ -82,5 +86,12 @@ impl EpochSaveState {
     /// Records that `epoch` has been written to disk.
     pub(super) fn mark_saved(&mut self, epoch: Epoch) {
         self.saved |= epoch == self.epoch;
+    }
+}
+
+#[cfg(test)]
+impl Save {
+    pub(super) fn record(&self) -> NodeRecord {
+        self.node_record().expect("the node's record has changed")
     }
 }

@@ -4,12 +4,9 @@ use std::time::Instant;
 
 use super::{
     Machine,
-    persist::{Record, Save},
+    persist::{Record, RecordKind, Save},
 };
-use crate::{
-    bootstrap::{Reason, UnsavedRecord},
-    node::RecordKind,
-};
+use crate::bootstrap::{Reason, UnsavedRecord};
 
 impl Machine {
     /// Records why the persistent state is unusable. From then on, this node neither votes in bootstrap nor saves

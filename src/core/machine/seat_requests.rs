@@ -35,7 +35,7 @@ impl Machine {
             return self.start_for(Asker::Observer, now).peers;
         }
 
-        self.voters.succession.note_request(asker);
+        self.voters.succession.note_request(asker, now);
         let answer = self.start_for(asker, now).peers;
         self.voters.succession.note_answer(&answer, now);
         if let Ok(peers) = &answer {
@@ -66,7 +66,13 @@ impl Machine {
             report,
             identity,
             is_start,
+            is_unnamed,
         } = seat_report;
+        let route = &mut self.voters.succession.intent.server.route;
+        route.is_unnamed = is_unnamed;
+        if is_unnamed {
+            route.note_seat_request(now);
+        }
         self.refresh_tracker.mark_outdated();
 
         let starts_empty = is_start && !report.has_state;
@@ -78,10 +84,9 @@ impl Machine {
             && !view.is_listed_by_server
         {
             self.voters.succession.begin_joining(identity.ordinal, now);
-            let is_undecided = self.voters.succession.is_undecided();
             self.with_seats(|seats| {
                 let seating = seats.seating.ok_or(NoPeers::ListedByServer)?;
-                seating.check_joining(identity.ordinal, is_undecided)
+                seating.check_joining(identity.ordinal)
             })?;
             return Ok(RecordAs::Report);
         }

@@ -44,6 +44,12 @@ impl Machine {
         if self.is_other_server(&report.server_id, now) {
             return;
         }
+        self.voters
+            .succession
+            .intent
+            .server
+            .route
+            .note_decision_request(now);
         let report = self.track_report(report, now);
         self.record_heartbeat(report, now);
     }
@@ -83,6 +89,13 @@ impl Machine {
     pub fn server_asks(&mut self, server_id: Option<&ServerId>, now: Instant) -> Decision {
         if server_id.is_some_and(|id| self.is_other_server(id, now)) {
             return self.bootstrap_status.decision_for(server_id);
+        }
+
+        let route = &mut self.voters.succession.intent.server.route;
+        route.note_decision_request(now);
+        // The server starts from its seat, so this is someone else's read.
+        if route.uses_seat() && server_id.is_none() {
+            return self.decide(now);
         }
         self.answer(server_id, now)
     }

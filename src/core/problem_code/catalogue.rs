@@ -92,6 +92,8 @@ pub const REASONS: &[Entry] = &[
         "Start their agents"),
     ("saving", "The decision is being written to disk",
         "Wait"),
+    ("seat", "The server starts from its seat, and `/v1/peers` has no answer yet. With `bootstrap`, it creates the cluster alone",
+        "Follow the message"),
     ("server_disagrees", "The server and its agent belong to different clusters",
         "If all servers were restored, run `bootstrap adopt`; otherwise move this data aside"),
     ("server_holds_data", "The server holds data of an unknown cluster",

@@ -66,7 +66,11 @@ pub(crate) struct LocalServer {
     /// True if it has ever had data of this cluster, or has been started by a launcher.
     pub(super) has_run: bool,
     /// True if its last answer without data told it to create the cluster.
-    pub(super) was_told_to_create: bool,
+    pub(crate) was_told_to_create: bool,
+    /// True if this agent has given out the decision `bootstrap`, to the server or to anyone else.
+    pub(super) was_told_to_bootstrap: bool,
+    /// True if it reports its data whenever it asks for its peers.
+    pub(super) has_launcher: bool,
 }
 
 impl CopyState {
@@ -90,6 +94,15 @@ impl CopyState {
 }
 
 impl LocalServer {
+    /// Returns true if it may be running on the decision `bootstrap`. A launcher's report shows that it is not.
+    pub(super) fn may_bootstrap(self) -> bool {
+        self.was_told_to_bootstrap && !self.is_empty_launcher()
+    }
+
+    pub(super) fn is_empty_launcher(self) -> bool {
+        self.has_launcher && matches!(self.data, LocalData::Absent | LocalData::Unwritten)
+    }
+
     pub(crate) fn has_any_data(self) -> bool {
         matches!(self.data, LocalData::Present | LocalData::Foreign)
     }

@@ -3,6 +3,9 @@
 //! Once every seat has said that it is empty, a ballot gives the role to the lowest one whose server is asking. A second
 //! ballot makes that seat full before the server may create anything. Until then no data exists, so the role can pass on.
 //! Afterwards, only an operator can name a creator. `model_check/data` checks these rules.
+//!
+//! Servers that follow the decision `bootstrap` need a majority of the founders, and so does the second ballot. A voter
+//! takes part in only one of the two, which `model_check/routes` checks.
 
 use super::{
     copy_state::{CopyState, LocalData, LocalServer},
@@ -23,8 +26,12 @@ pub(crate) struct CreatorFacts<'a> {
     pub(crate) full_voter: Option<NodeId>,
     /// Another live host whose server has data, but no full seat.
     pub(crate) unseated_data: Option<NodeId>,
-    /// True if any server has ever reported data, or if most voters have given out the decision to bootstrap.
-    pub(super) is_data_suspected: bool,
+    /// The other live voters whose servers have not reported. A person's read may have made their seats empty.
+    pub(super) unreported: Voters,
+    /// True if any server has ever reported data.
+    pub(super) has_had_report: bool,
+    /// True if the servers of most voters may be running on the decision `bootstrap`.
+    pub(super) may_be_bootstrapped: bool,
 }
 
 /// Who asks for the peers.
@@ -61,6 +68,14 @@ pub(crate) enum Lack {
     Data,
 }
 
+impl Creation {
+    /// Returns true if a creator has been allowed to begin, or may be by a ballot that `is_undecided`. A voter then no longer
+    /// gives out the decision `bootstrap`.
+    pub(super) fn is_begun(self, is_undecided: bool) -> bool {
+        self.creator.is_some() && (self.may_have_data || self.is_forced || is_undecided)
+    }
+}
+
 impl CreatorFacts<'_> {
     pub(crate) fn task(&self) -> Option<Task> {
         if self.server.has_any_data() {
@@ -81,6 +96,11 @@ impl CreatorFacts<'_> {
     pub(crate) fn lack(&self) -> Lack {
         if let Some(host) = self.unseated_data {
             Lack::SeatFor(host)
+        } else if self.pending_creator() == Some(self.me)
+            && self.awaits_reports()
+            && !self.may_create()
+        {
+            Lack::SilentSeats
         } else if let Some(creator) = self.pending_creator() {
             Lack::ReportOf(creator)
         } else if self.may_have_data() {
@@ -100,11 +120,24 @@ impl CreatorFacts<'_> {
         !self.may_have_data() && self.unseated_data.is_none() && !self.server.has_any_data()
     }
 
-    /// Returns the holders that have not said that they are empty.
+    /// Returns true if this voter consents to the `proposed` seats, as far as they let the creator begin.
+    pub(super) fn allows_creation(&self, proposed: &Seats) -> bool {
+        let has_begun = |seats: &Seats| {
+            let seat = seats
+                .creation
+                .creator
+                .and_then(|creator| seats.entry_of(creator));
+            seat.is_some_and(Seat::has_had_data)
+        };
+        let begins = has_begun(proposed) && !has_begun(self.seats);
+        !begins || proposed.creation.is_forced || !self.server.may_bootstrap()
+    }
+
+    /// Returns the holders that have not said that they are empty. For a launcher, only a report says that.
     pub(crate) fn silent_seats(&self) -> impl Iterator<Item = NodeId> {
-        let silent = self
-            .remaining_seats()
-            .filter(|seat| seat.copy_state != CopyState::Empty);
+        let silent = self.remaining_seats().filter(|seat| {
+            seat.copy_state != CopyState::Empty || self.awaits_report_of(seat.holder)
+        });
         silent.map(|seat| seat.holder)
     }
 
@@ -130,9 +163,17 @@ impl CreatorFacts<'_> {
             .unknown_creator()
             .is_some_and(|creator| next.entry_of(creator).is_none());
         let has_data = next.entries.iter().any(Seat::has_had_data);
+        // Only a voter's own agent says that it has given out the decision, and a report can still take that back.
+        let loses_voter = self
+            .seats
+            .occupied()
+            .any(|seat| next.entry_of(seat.holder).is_none());
 
         Creation {
-            may_have_data: self.may_have_data() || has_data || loses_unknown_creator,
+            may_have_data: self.has_sign_of_data()
+                || (self.may_be_bootstrapped && loses_voter)
+                || has_data
+                || loses_unknown_creator,
             ..next.creation
         }
     }
@@ -162,19 +203,34 @@ impl CreatorFacts<'_> {
 
         // This host's own seat is full if the response to its server's report was lost.
         let is_others_data = |seat: &Seat| seat.has_used_ordinal() && seat.holder != self.me;
-        let has_other_data = self.is_data_suspected
+        let may_have_other_data = self.has_had_report
+            || self.may_be_bootstrapped
+            || self.awaits_reports()
             || self.unseated_data.is_some()
             || self.seats.entries.iter().any(is_others_data);
-        creation.is_forced || !has_other_data
+        creation.is_forced || !may_have_other_data
     }
 
     fn is_role_free(&self) -> bool {
         self.allows_new_creator() && self.pending_creator().is_none()
     }
 
+    fn awaits_reports(&self) -> bool {
+        self.remaining_seats()
+            .any(|seat| self.awaits_report_of(seat.holder))
+    }
+
+    fn awaits_report_of(&self, holder: NodeId) -> bool {
+        self.server.is_empty_launcher() && self.unreported.contains(&holder)
+    }
+
     pub(crate) fn may_have_data(&self) -> bool {
+        self.has_sign_of_data() || self.may_be_bootstrapped
+    }
+
+    fn has_sign_of_data(&self) -> bool {
         self.seats.creation.may_have_data
-            || self.is_data_suspected
+            || self.has_had_report
             || self.seats.entries.iter().any(Seat::has_had_data)
             || self
                 .unknown_creator()

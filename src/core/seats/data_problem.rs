@@ -67,7 +67,7 @@ impl Seating<'_> {
             }
             Lack::Data if self.has_had_data() => Some(DataProblem::AllLost),
             Lack::Data => facts.server.has_asked.then_some(DataProblem::NoCreator {
-                is_awaited: self.intent.has_launcher,
+                is_awaited: self.intent.route.has_launcher,
             }),
             Lack::SilentSeats => {
                 let is_awaited = has_had_creator

@@ -301,7 +301,7 @@ impl Seating<'_> {
             .start_history(cluster.id)
             .is_some_and(|history| history.has_been_given_peers() || history.has_given_decision());
 
-        let is_plain_request = self.intent.has_asked && !self.intent.has_launcher;
+        let is_plain_request = self.intent.has_asked && !self.intent.route.has_launcher;
         let has_data = bootstrap.server_report().is_some_and(|it| it.has_state);
         let has_creator = self.seats.creation.creator.is_some();
         is_plain_request && has_data && is_founder && !was_answered && !has_creator

@@ -13,6 +13,8 @@ pub struct SeatReport {
     pub identity: Option<DataIdentity>,
     /// True if a launcher is about to start the server.
     pub is_start: bool,
+    /// True if the report has no server id.
+    pub is_unnamed: bool,
 }
 
 /// How the caller records a [`SeatReport`] that has been accepted.

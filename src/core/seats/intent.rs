@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::{
     copies::PlannedStop, copy_state::CopyState, departures::evidence_from, notes::Notes,
-    policy::Policy, schedule::Proposal, seat_list::Creation,
+    policy::Policy, route::Route, schedule::Proposal, seat_list::Creation,
 };
 use crate::{
     bootstrap::DataLoss,
@@ -44,11 +44,10 @@ pub struct SuccessionRequest {
 
 /// What the local server and the operator have asked for. None of it is a safeguard: after a restart, they ask again.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct ServerIntent {
+pub(crate) struct ServerIntent {
     /// True once a request has asked for this host's seat.
     pub(super) has_asked: bool,
-    /// True once a launcher has done so.
-    pub(super) has_launcher: bool,
+    pub(crate) route: Route,
     /// The time until which the server counts as waiting for the choice of a creator.
     pub(super) waits_until: Option<Instant>,
     /// True while the creator's report of data waits for its ballot.
@@ -73,7 +72,7 @@ pub(super) struct CreatorOrder {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Intent {
-    pub(super) server: ServerIntent,
+    pub(crate) server: ServerIntent,
     pub(crate) participation: Participation,
     /// The value of `--replace-failed`; `None` for `never`.
     pub(crate) replace_after: Option<Duration>,

@@ -8,6 +8,7 @@
 
 mod data;
 mod renewal;
+mod routes;
 
 use std::collections::BTreeSet;
 

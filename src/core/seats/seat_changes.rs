@@ -118,12 +118,16 @@ impl Seating<'_> {
             return false;
         }
 
+        let facts = self.facts(now);
+        if !facts.allows_creation(seats) {
+            return false;
+        }
+
         let proposed = seats.creation;
         if proposed.creator == self.seats.creation.creator {
             return true;
         }
-        proposed.creator == Some(proposer)
-            && (proposed.is_forced || self.facts(now).allows_new_creator())
+        proposed.creator == Some(proposer) && (proposed.is_forced || facts.allows_new_creator())
     }
 
     /// Makes the next change that this voter wants for its own seat, and returns its turn.

@@ -29,9 +29,11 @@ pub(crate) struct Seating<'a> {
     pub(crate) me: NodeId,
     pub(crate) seats: &'a Seats,
     pub(crate) policy: Policy<'a>,
-    pub(super) intent: &'a ServerIntent,
+    pub(crate) intent: &'a ServerIntent,
     pub(crate) presented: Option<Presented>,
     pub(super) planned_stop: Option<PlannedStop>,
+    /// True while a ballot that this node has taken part in could still change the seats.
+    pub(crate) is_undecided: bool,
     pub(super) rechecks: &'a Rechecks,
     pub(crate) view: &'a SuccessionView<'a>,
 }
@@ -65,6 +67,9 @@ impl Seating<'_> {
         let members = &self.view.membership.members;
         let has_polled = |id: &NodeId| members.get(id).is_some_and(|it| Notes::of(it).has_polled);
         let voters = policy.list.voters.iter().copied();
+        let unreported = policy
+            .live_voters()
+            .filter(|voter| voter.bootstrap.attestation == Attestation::Silent);
         CreatorFacts {
             me: self.me,
             seats: self.seats,
@@ -72,8 +77,12 @@ impl Seating<'_> {
             gone: voters.filter(|id| departure_of(id).is_some()).collect(),
             full_voter,
             unseated_data: unseated_data.map(|host| host.id),
-            is_data_suspected: self.view.bootstrap.has_report_about(self.view.cluster.id)
-                || policy.list.has_majority(has_polled),
+            unreported: unreported
+                .map(|voter| voter.id)
+                .filter(|id| *id != self.me)
+                .collect(),
+            has_had_report: self.view.bootstrap.has_report_about(self.view.cluster.id),
+            may_be_bootstrapped: policy.list.has_majority(has_polled),
         }
     }
 
@@ -104,7 +113,14 @@ impl Seating<'_> {
             was_answered,
             has_run,
             was_told_to_create,
+            was_told_to_bootstrap: history.is_some_and(StartHistory::has_given_decision),
+            has_launcher: self.intent.route.uses_seat(),
         }
+    }
+
+    /// Returns true if the seats are about to make the server's cluster, or have made it.
+    pub(crate) fn is_creation_begun(&self) -> bool {
+        self.seats.creation.is_begun(self.is_undecided)
     }
 
     pub(crate) fn name_of(&self, id: NodeId) -> String {

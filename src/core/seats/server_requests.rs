@@ -19,9 +19,10 @@ const WAITING_TIME: Duration = Duration::from_secs(5);
 
 impl Succession {
     /// Notes that this host's server wants to start.
-    pub(crate) fn note_request(&mut self, asker: Asker) {
+    pub(crate) fn note_request(&mut self, asker: Asker, now: Instant) {
         self.intent.server.has_asked = true;
-        self.intent.server.has_launcher |= asker == Asker::Launcher;
+        self.intent.server.route.note_seat_request(now);
+        self.intent.server.route.has_launcher |= asker == Asker::Launcher;
     }
 
     /// Notes whether the `answer` to that request leaves the server waiting for the choice of a creator.
@@ -92,7 +93,7 @@ impl Succession {
 
     /// Returns true if a launcher starts the local server from its seat, which then decides whether an empty one may start.
     pub(crate) fn has_launcher(&self) -> bool {
-        self.intent.server.has_launcher
+        self.intent.server.route.has_launcher
     }
 
     /// Makes this node ask for the role of creator, on an operator's word that no server has data.
@@ -108,10 +109,9 @@ impl Succession {
 
     /// Ends the requests that have been served or have lapsed, and notes if the presented data has turned out to be a copy.
     pub(super) fn review_requests(&mut self, view: &SuccessionView<'_>, now: Instant) {
-        self.intent
-            .server
-            .waits_until
-            .take_if(|until| *until <= now);
+        let server = &mut self.intent.server;
+        server.waits_until.take_if(|until| *until <= now);
+        server.route.asks_until.take_if(|until| *until <= now);
 
         let Some(seating) = self.seating(view) else {
             return;

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use super::{facts::Facts, holds, seat::SeatFacts, warnings};
+use super::{facts::Facts, holds, seat::SeatFacts, seat_decision, warnings};
 use crate::{
     bootstrap::{Bootstrap, Decision, Reason, Successors},
     roster::Roster,
@@ -58,12 +58,19 @@ impl Start {
         }
 
         let seating = seats.for_peers(bootstrap, &decision);
-        let peers = seating.and_then(|seating| seating.answer(asker, now));
+        let answer = |asker| seating.clone()?.answer(asker, now);
+        let peers = answer(asker);
 
-        let mut warnings = match decision.group() {
-            Some(_) => facts.warnings(&decision, cluster),
-            None => Vec::new(),
-        };
+        let mut warnings = Vec::new();
+        if let Ok(seating) = seats.for_server(bootstrap, &decision)
+            && let Some(server) = seat_decision::asker(&seating, &decision, now)
+        {
+            decision = facts.follow_seat(decision, answer(server), &seating);
+            warnings.extend(warnings::about_creator(&decision));
+        }
+        if decision.group().is_some() {
+            warnings.extend(facts.warnings(&decision, cluster));
+        }
         warnings.extend(warnings::about_agents(bootstrap));
         Self {
             decision,

@@ -49,16 +49,7 @@ pub(super) fn adapt(
     let may_be_member = is_voter || successors.config_index.is_none();
     let has_lost_data = empty_server == Some(EmptyServerClass::PossibleDataLoss);
 
-    let with_voters = |mut group: Group| {
-        group.voters.clone_from(voters);
-        group.me.voter = is_voter;
-        if successors.config_index.is_none() && group.me.ordinal.is_none() {
-            let me = Some(inputs.own_entry().id);
-            let own_entry = voters.iter().find(|voter| voter.id == me);
-            group.me.ordinal = own_entry.and_then(|voter| voter.ordinal);
-        }
-        group
-    };
+    let with_voters = |group| with_successors(facts, group);
     match decision {
         Decision::Join(_)
             if has_lost_data && may_be_member && !has_driver && !facts.follows_seats =>
@@ -89,6 +80,22 @@ pub(super) fn adapt(
         Decision::Resume(group) => Decision::Resume(with_voters(group)),
         Decision::Wait { .. } | Decision::Conflict(_) => decision,
     }
+}
+
+/// Returns `group` with the successors as its voters, if there are any.
+pub(super) fn with_successors(facts: &Facts<'_>, mut group: Group) -> Group {
+    let Some(successors) = facts.successors else {
+        return group;
+    };
+    let me = Some(facts.inputs.own_entry().id);
+    let own_entry = successors.voters.iter().find(|voter| voter.id == me);
+
+    group.voters.clone_from(&successors.voters);
+    group.me.voter = own_entry.is_some();
+    if successors.config_index.is_none() && group.me.ordinal.is_none() {
+        group.me.ordinal = own_entry.and_then(|voter| voter.ordinal);
+    }
+    group
 }
 
 /// Returns true if this node is a voter of the agents' own list, which decides that unless the server has a driver.

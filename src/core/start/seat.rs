@@ -148,8 +148,7 @@ impl Seating<'_> {
     }
 
     /// Checks that the voters know that this host's server joins with `ordinal`, so that no later one starts with it.
-    /// `is_undecided` is true while a ballot could still change its seat.
-    pub(crate) fn check_joining(&self, ordinal: u32, is_undecided: bool) -> Result<(), NoPeers> {
+    pub(crate) fn check_joining(&self, ordinal: u32) -> Result<(), NoPeers> {
         let seat = self.seats.entry_of(self.me);
         let copy_state = seat
             .filter(|seat| seat.ordinal == ordinal)
@@ -157,7 +156,7 @@ impl Seating<'_> {
 
         match copy_state {
             None | Some(CopyState::Lost) => Err(NoPeers::SeatChanged(ordinal)),
-            Some(CopyState::Joining) if !is_undecided => Ok(()),
+            Some(CopyState::Joining) if !self.is_undecided => Ok(()),
             Some(_) => Err(self.await_ballot()),
         }
     }

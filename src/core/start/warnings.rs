@@ -88,6 +88,13 @@ impl Facts<'_> {
     }
 }
 
+/// Says how a server that starts from its seat must read the decision `bootstrap`.
+pub(super) fn about_creator(decision: &Decision) -> Option<Reason> {
+    let remedy = "start this server alone, and the others join it";
+    matches!(decision, Decision::Bootstrap(_))
+        .then(|| WaitCause::SEAT.reason("creates the cluster", remedy))
+}
+
 /// Returns the warnings about the agents' state and peers, which apply to any decision.
 pub(super) fn about_agents(bootstrap: &Bootstrap) -> Vec<Reason> {
     let mut warnings = Vec::new();

@@ -30,8 +30,7 @@ use std::{
 
 use chronik_core::{
     gossip::Peer,
-    machine::Machine,
-    node::RecordKind,
+    machine::{Machine, RecordKind},
     signing::NodeKey,
     wire::{KeyChange, Keyring, MAX_DATAGRAM},
 };

@@ -136,7 +136,10 @@ impl Agent {
         let is_draining = node.is_draining;
 
         // An agent in quarantine may be a copy of another node, so it does not manage the local server.
-        let server = LocalServer::new(&config, &node.settings).filter(|_| !is_quarantined);
+        let mut server = LocalServer::new(&config, &node.settings);
+        if is_quarantined {
+            server = None;
+        }
         let driver = server.as_ref().map(|server| &*server.driver);
 
         let PreparedMachine {

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, fmt, net::SocketAddr, ops::Deref};
 
 use chronik_core::{
-    bootstrap::{Certificate, ClusterId},
+    bootstrap::{Certificate, ClusterId, WaitCause},
     mode::VoterSource,
     node::{Endpoints, NodeId, NodeName},
 };
@@ -30,7 +30,7 @@ pub struct BootstrapResponse {
     pub serverless: bool,
     /// The version of the latest known voter list; 0 until a server reports one.
     pub config_index: u64,
-    /// The local server's role in the cluster; absent if the decision is `wait` or `conflict`.
+    /// The local server's role in the cluster; absent if the decision is `conflict`, or `wait` for another cause than `seat`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub me: Option<LocalClusterRole>,
     /// The cluster's initial members, sorted by member number (`ordinal`). Absent if the decision is `wait` or
@@ -90,6 +90,13 @@ impl BootstrapResponse {
         let is_kept_by_agents = self.serverless || source == VoterSource::Agents;
         let has_formed = self.established || is_kept_by_agents;
         has_formed && self.me.as_ref().is_some_and(|me| me.voter)
+    }
+
+    /// Returns true if a reason or a warning has this `cause`.
+    pub fn has_cause(&self, cause: WaitCause) -> bool {
+        self.reasons
+            .iter()
+            .any(|reason| reason.cause_or_code() == cause.code)
     }
 
     /// Returns the messages of all reasons, joined by semicolons.

@@ -18,7 +18,7 @@ use hyper_util::service::TowerToHyperService;
 use tokio::sync::Semaphore;
 
 use self::{
-    permission::{Change, Deployment},
+    permission::{Change, Deployment, Refusal},
     user_check::UserCheck,
 };
 use super::{
@@ -46,6 +46,8 @@ enum Access {
     Refused(Response),
     /// The request is a change, and the agent has no token.
     DependsOnUser(Change),
+    /// The same for a read that counts as the server's request.
+    CountsForServer,
 }
 
 impl ApiMiddleware {
@@ -83,6 +85,9 @@ impl ApiMiddleware {
                 Access::DependsOnUser(change) => {
                     Box::pin(self.route_for_user(request, info.peer, change)).await
                 }
+                Access::CountsForServer => {
+                    Box::pin(self.route_start_request(request, info.peer)).await
+                }
             }
         };
 
@@ -114,6 +119,15 @@ impl ApiMiddleware {
             self.users.remember(uid).await;
         }
         response
+    }
+
+    /// Routes a read of the decision or the peers, which only looks if its user may not report for the server.
+    async fn route_start_request(&self, mut request: Request<Body>, peer: ApiPeer) -> Response {
+        let caller = self.users.identify(peer).await;
+        if let Err(Refusal::NotServerUser { .. }) = self.users.check(caller, Change::Report).await {
+            request.extensions_mut().insert(local_server::OtherUser);
+        }
+        self.route_unless_copied(request).await
     }
 
     /// While the agent's state may be a copy, paths below `/v1/bootstrap/` and `/v1/voters/` get 409.
@@ -189,6 +203,14 @@ impl ApiMiddleware {
 
         // A token replaces the check of the user, so that a proxy which runs as root cannot lend its rights.
         let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
+        let is_start_request = matches!(request.uri().path(), "/v1/peers" | "/v1/bootstrap")
+            && !request
+                .uri()
+                .query()
+                .is_some_and(|query| query.contains("look=true"));
+        if is_read && is_start_request && self.users.knows_server_user() && token.is_none() {
+            return Access::CountsForServer;
+        }
         if is_read || token.is_some() {
             return Access::Granted;
         }

@@ -87,6 +87,7 @@ fn bootstrap_problems(situation: &Situation<'_>) -> Vec<Problem> {
         reasons.extend(bootstrap.decision.reasons());
     }
     reasons.extend(&bootstrap.remarks);
+    reasons.retain(|reason| reason.wait_cause() != Some(WaitCause::SEAT));
     if situation.has_only_agents {
         reasons.retain(|reason| !agent_voters::concerns_only_servers(reason));
     }

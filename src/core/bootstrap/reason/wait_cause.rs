@@ -107,6 +107,12 @@ impl WaitCause {
         degrades: false,
         sentence: "the agents' replicated state is close to a limit, with {}",
     };
+    /// What `/v1/peers` says. The status reports the seats by itself.
+    pub const SEAT: Self = Self {
+        code: "seat",
+        degrades: false,
+        sentence: "the server starts from its seat, which {}",
+    };
     pub(crate) const FOUNDERS_REPLACED: Self = Self {
         code: "founders_replaced",
         degrades: true,
@@ -178,6 +184,7 @@ impl WaitCause {
         Self::REMOVAL_UNVERIFIED,
         Self::STATE_LIMIT,
         Self::FOUNDERS_REPLACED,
+        Self::SEAT,
         Self::DATA_MOVED,
         Self::ADDRESS_PENDING,
     ];

@@ -8,7 +8,6 @@ use super::{
 };
 use crate::{
     bootstrap::DataLoss,
-    node::RecordKind,
     seats::{Asker, DataIdentity, NoPeers, Peers, PlannedStop, RecordAs, SeatReport, SeatsVersion},
 };
 
@@ -92,8 +91,8 @@ impl Agents {
     /// Requests `/v1/bootstrap`, as a server without a seat does.
     pub(super) fn ask_for_decision(&mut self, agent: u8) {
         let now = self.now;
-        self.machine(agent).server_asks(None, now);
-        self.note(format!("{agent} asks for the decision"));
+        let decision = transcript::decision(&self.machine(agent).server_asks(None, now));
+        self.note(format!("{agent} gets /v1/bootstrap: {decision}"));
     }
 
     /// Reports `data` and asks for the peers, as a launcher does.
@@ -311,6 +310,7 @@ impl Agents {
         let has_state = !matches!(data, Data::Empty | Data::Starting(_));
 
         SeatReport {
+            is_unnamed: true,
             report: ServerReport {
                 has_state,
                 cluster_id: cluster.filter(|_cluster| has_state).map(|it| it.id),

@@ -62,6 +62,52 @@ fn plain_requests_create_one_cluster() {
 }
 
 #[test]
+fn reads_do_not_keep_launchers_from_creating() {
+    let mut agents = Agents::new();
+
+    agents.start(&[1, 2, 3]);
+    agents.ask_for_decision(1);
+    agents.ask_for_decision(2);
+    agents.ask(3, Asker::Server);
+    agents.wait();
+    agents.report(2, Data::Empty);
+    agents.report(1, Data::Empty);
+    agents.report(3, Data::Empty);
+    agents.report(1, Data::Empty);
+    agents.ask_for_decision(1);
+    agents.ask_for_decision(2);
+    agents.report(1, Data::Starting(1));
+
+    assert_transcript(&agents, "reads_do_not_keep_launchers_from_creating");
+}
+
+#[test]
+fn reads_only_delay_servers_that_follow_the_decision() {
+    let mut agents = Agents::new();
+
+    agents.start(&[1, 2, 3]);
+    for agent in [1, 2, 3] {
+        agents.ask(agent, Asker::Server);
+    }
+    for agent in [2, 3, 1, 2, 3, 1] {
+        agents.ask_for_decision(agent);
+    }
+
+    assert_transcript(&agents, "reads_only_delay_servers_that_follow_the_decision");
+}
+
+#[test]
+fn restarted_server_without_a_quorum_gets_one_answer() {
+    let mut agents = with_three_copies();
+
+    agents.stop(&[1, 2, 3]);
+    agents.start(&[1]);
+    agents.report(1, Data::Of(1));
+
+    assert_transcript(&agents, "restarted_server_without_a_quorum_gets_one_answer");
+}
+
+#[test]
 fn creator_may_try_again_until_it_has_reported() {
     let mut agents = with_creator();
 

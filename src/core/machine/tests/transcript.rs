@@ -47,17 +47,20 @@ pub(super) fn describe(answer: Result<Peers, NoPeers>) -> String {
     }
 }
 
-/// Describes what `/v1/bootstrap` and `/v1/peers` show to a monitor.
-pub(super) fn describe_start(decision: &Decision, peers: Result<Peers, NoPeers>) -> String {
+pub(super) fn decision(decision: &Decision) -> String {
     let causes = Vec::from_iter(decision.reasons().iter().map(Reason::cause)).join(", ");
-    let decision = match decision {
+    match decision {
         Decision::Wait { .. } => format!("wait ({causes})"),
         Decision::Conflict(_) => format!("conflict ({causes})"),
         Decision::Bootstrap(_) => "bootstrap".to_owned(),
         Decision::Resume(_) => "resume".to_owned(),
         Decision::Join(_) => "join".to_owned(),
-    };
+    }
+}
 
+/// Describes what `/v1/bootstrap` and `/v1/peers` show to a monitor.
+pub(super) fn describe_start(decision: &Decision, peers: Result<Peers, NoPeers>) -> String {
+    let decision = self::decision(decision);
     match peers {
         Ok(peers) => format!(
             "{decision}; ordinal {}, create {}",

@@ -150,7 +150,9 @@ impl World {
                 .find(|it| *it != id(me) && !gone.contains(it)),
             gone,
             unseated_data: None,
-            is_data_suspected: false,
+            unreported: Voters::new(),
+            has_had_report: false,
+            may_be_bootstrapped: false,
         }
     }
 

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use chronik_core::bootstrap::{Decision, Reason};
+use chronik_core::bootstrap::{Decision, Reason, WaitCause};
 use chronik_rules::status::concerns_only_servers;
 
 use crate::snapshot::Snapshot;
@@ -40,6 +40,7 @@ impl ReasonLog {
             | Decision::Conflict(_) => &[],
         };
         let mut reasons: Vec<_> = wait_reasons.iter().chain(&bootstrap.remarks).collect();
+        reasons.retain(|reason| reason.wait_cause() != Some(WaitCause::SEAT));
         if snapshot.has_only_agents() {
             // Nothing waits for an agent that provides only discovery.
             reasons.retain(|reason| !matches!(reason, Reason::ExpectNotSet | Reason::Observer));

@@ -10,8 +10,8 @@ use std::{
 
 use chronik_core::{
     bootstrap::{NodeRecord, ResetRefused},
-    machine::{Machine, Save},
-    node::{NodeId, RecordKind},
+    machine::{Machine, RecordKind, Save},
+    node::NodeId,
 };
 use tokio::task::JoinSet;
 

@@ -7,8 +7,8 @@ use std::{
 
 use chronik_core::{
     bootstrap::{NodeRecord, RecoveryRequest, ResetRefused},
-    machine::Save,
-    node::{NodeId, RecordKind},
+    machine::{RecordKind, Save},
+    node::NodeId,
     seats::SuccessionRecord,
 };
 use chronik_os::clock::now;

@@ -9,8 +9,8 @@ use axum::{body::Body, extract::State, http::HeaderMap, response::Response};
 use bytes::Bytes;
 use chronik_core::{
     bootstrap::{
-        ClusterId, Conflict, DataLoss, Decision, EstablishedReport, GoneTarget, OverrideProposal,
-        Reason, ResetRefused, Status, VoterRef, VoterReport,
+        Cluster, ClusterId, Conflict, DataLoss, Decision, EstablishedReport, GoneTarget,
+        OverrideProposal, Reason, ResetRefused, Status, VoterRef, VoterReport, WaitCause,
     },
     membership::ReservedTag,
     mode::ServerSigns,
@@ -356,10 +356,19 @@ pub(crate) fn to_api_bootstrap(
     };
 
     match &bootstrap.decision {
+        // A host has its vote while its server waits for its seat.
+        Decision::Wait { .. } if response.has_cause(WaitCause::SEAT) => {
+            let role = |cluster: &Cluster| cluster.role_of(snapshot.about.id);
+            response.me = bootstrap
+                .cluster
+                .as_ref()
+                .map(role)
+                .map(cluster_to_json::local_role);
+        }
         Decision::Wait { .. } => {}
         Decision::Bootstrap(group) | Decision::Resume(group) | Decision::Join(group) => {
             let to_api = |list| cluster_to_json::voters(list, group, &snapshot.membership);
-            response.me = Some(cluster_to_json::local_role(group));
+            response.me = Some(cluster_to_json::local_role(group.me));
             response.founders = Some(cluster_to_json::founders(group));
             response.voters = Some(to_api(&group.voters));
             response.recover = group.recovers;

@@ -5,6 +5,7 @@ pub(crate) mod last_report;
 use std::{fmt::Display, str::FromStr, sync::Arc};
 
 use axum::{
+    Extension,
     body::Body,
     extract::{Request, State},
     http::{HeaderMap, Method, StatusCode, Uri},
@@ -44,6 +45,10 @@ const NO_CLUSTER_FOR_DATA: &str = "the server has data, but this agent knows no 
                                    and if this persists, see \"If agents lose their state\" in own-server.md";
 const SERVER_BODY_HINT: &str = r#"send {"server_id":"…","has_state":false,"cluster_id":null}"#;
 
+/// Marks a read by a user who may not report for the server. It is answered like one with `look`.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct OtherUser;
+
 fn index(snapshot: &Snapshot) -> u64 {
     snapshot.founding.index
 }
@@ -56,11 +61,12 @@ fn index(snapshot: &Snapshot) -> u64 {
 /// new server from one that has lost its data.
 pub(crate) async fn get(
     State(api): State<Api>,
+    other_user: Option<Extension<OtherUser>>,
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let query = Query::parse(&uri, &["look", "server_id"])?;
-    let only_looks = parse_bool("look", query.one("look")?)?;
+    let only_looks = parse_bool("look", query.one("look")?)? || other_user.is_some();
     let server_id = query.one("server_id")?.map(parse_server_id).transpose()?;
     let snapshot = api.snapshot(&query, index).await?;
 
@@ -233,6 +239,7 @@ pub(super) async fn record_report(
             report: report.clone(),
             identity: origin.identity,
             is_start: request.begun,
+            is_unnamed,
         };
         if seat_requests::check_report(api, seat_report).await? == Some(RecordAs::Report) {
             request.begun = false;

@@ -3,6 +3,7 @@
 use std::num::NonZeroU16;
 
 use axum::{
+    Extension,
     body::Body,
     extract::State,
     http::{HeaderMap, Uri},
@@ -13,7 +14,7 @@ use tokio::time::timeout;
 
 use super::{
     bootstrap::data_loss_consent,
-    local_server::{ReportOrigin, parse_bool, record_report},
+    local_server::{OtherUser, ReportOrigin, parse_bool, record_report},
     seat_requests::{ask, explain, unavailable},
 };
 use crate::{
@@ -32,7 +33,11 @@ const PEERS_BODY_HINT: &str =
     r#"send {"has_state":false} or {"has_state":true,"cluster_id":"…","ordinal":1}"#;
 const CREATOR_BODY_HINT: &str = r#"send {"i_will_lose_data":false}"#;
 
-pub(crate) async fn get(State(api): State<Api>, uri: Uri) -> Result<Response, Problem> {
+pub(crate) async fn get(
+    State(api): State<Api>,
+    other_user: Option<Extension<OtherUser>>,
+    uri: Uri,
+) -> Result<Response, Problem> {
     let query = Query::parse(&uri, &["port", "look", "launcher"])?;
     if query.poll()?.is_some() {
         return Err(Problem::bad_request(
@@ -41,7 +46,7 @@ pub(crate) async fn get(State(api): State<Api>, uri: Uri) -> Result<Response, Pr
     }
 
     let port = query.one("port")?.map(parse_port).transpose()?;
-    let only_looks = parse_bool("look", query.one("look")?)?;
+    let only_looks = parse_bool("look", query.one("look")?)? || other_user.is_some();
     let is_launcher = parse_bool("launcher", query.one("launcher")?)?;
     let asker = if only_looks || port.is_some() {
         Asker::Observer

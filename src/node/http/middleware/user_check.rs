@@ -35,6 +35,10 @@ impl UserCheck {
         }
     }
 
+    pub(super) fn knows_server_user(&self) -> bool {
+        self.server_user.initialized()
+    }
+
     pub(super) async fn identify(&self, peer: ApiPeer) -> Caller {
         let uid = match peer {
             ApiPeer::Tcp { client, server } => socket_owner::find(client, server).await,

@@ -1,5 +1,6 @@
 //! Builds the summary line that commands print above their tables: the state of the cluster and any action needed.
 
+use chronik_core::bootstrap::WaitCause;
 use chronik_core::{
     membership::MemberStatus,
     quorum::{Basis, QuorumStatus},
@@ -165,6 +166,9 @@ pub(crate) fn bootstrap(response: &BootstrapResponse) -> String {
                 "This host must not proceed because of a conflict: {}.",
                 response.why()
             )
+        }
+        DecisionName::Bootstrap if response.has_cause(WaitCause::SEAT) => {
+            format!("This host creates cluster{cluster}: start its server, and the others join it.")
         }
         DecisionName::Bootstrap | DecisionName::Join if response.has_only_agents() => {
             let is_voter = response.me.is_some_and(|me| me.voter);

@@ -113,6 +113,7 @@ fn join_in_place(group: &mut Group, host: HostIndex) {
     let identity = identity_of(group, host);
 
     let start = SeatReport {
+        is_unnamed: true,
         is_start: true,
         ..launchers_report(group, host, identity, Data::Absent)
     };
@@ -138,6 +139,7 @@ fn launchers_report(
     let mut report = server_report(group, host, data);
     report.cluster_id = report.has_state.then_some(identity.cluster_id);
     SeatReport {
+        is_unnamed: true,
         report,
         identity: Some(identity),
         is_start: false,

@@ -7,9 +7,9 @@ use std::{
 
 use chronik_core::{
     bootstrap::ClusterId,
-    machine::Save,
+    machine::{RecordKind, Save},
     membership::ReservedTag,
-    node::{RecordKind, Role},
+    node::Role,
     seats::{HANDOVER_TIMEOUT, Inventory, Participation},
 };
 

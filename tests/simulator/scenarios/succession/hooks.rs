@@ -433,6 +433,7 @@ impl Refresh {
             Data::Absent
         };
         let report = SeatReport {
+            is_unnamed: true,
             report: server_report(&self.group, index, data),
             identity,
             is_start: false,
@@ -447,6 +448,7 @@ impl Refresh {
         }
 
         let report = SeatReport {
+            is_unnamed: true,
             report: server_report(&self.group, index, Data::Absent),
             identity: Some(identity),
             is_start: true,

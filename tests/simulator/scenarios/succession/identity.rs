@@ -346,6 +346,7 @@ fn joiner_that_has_written_nothing_keeps_its_ordinal_while_its_report_is_recorde
     let mut group = with_data(default_group(0));
     let first = join(&mut group, host).unwrap();
     let mut report = SeatReport {
+        is_unnamed: true,
         report: server_report(&group, host, Data::Absent),
         identity: None,
         is_start: false,
@@ -425,6 +426,7 @@ fn data_of_a_holder_that_seems_alive_takes_no_other_seat() {
     let before = look(&mut group, holder).unwrap();
 
     let same_server = SeatReport {
+        is_unnamed: true,
         report: server_report(&group, holder, Data::Present),
         identity: None,
         is_start: false,
@@ -455,6 +457,7 @@ fn voter_with_a_missing_voters_server_id_counts_once() {
     let [missing, survivor, _] = FOUNDERS;
     let mut group = with_data(default_group(0));
     let report = SeatReport {
+        is_unnamed: true,
         report: server_report(&group, missing, Data::Present),
         identity: None,
         is_start: false,

@@ -436,6 +436,7 @@ impl Run {
             self.report(host, Data::Present, Some(place))
         } else {
             SeatReport {
+                is_unnamed: true,
                 is_start: true,
                 ..self.report(host, Data::Absent, Some(place))
             }

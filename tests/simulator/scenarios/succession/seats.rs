@@ -444,6 +444,7 @@ fn moved_data_gets_its_seat_without_another_request() {
     group.terminate(&[old]);
     list_only_running_hosts(&mut group);
     let report = SeatReport {
+        is_unnamed: true,
         report: old_report,
         identity: None,
         is_start: false,
@@ -609,6 +610,7 @@ pub(super) fn report(group: &mut Group, host: HostIndex, data: Data) {
 
 pub(super) fn try_report(group: &mut Group, host: HostIndex, data: Data) -> Result<(), NoPeers> {
     let report = SeatReport {
+        is_unnamed: true,
         report: server_report(group, host, data),
         identity: None,
         is_start: false,

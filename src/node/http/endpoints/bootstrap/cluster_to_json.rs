@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use chronik_core::{
-    bootstrap::{Group, Voter},
+    bootstrap::{Group, LocalServerRole, Voter},
     membership::Membership,
     seats::announced_ip,
 };
@@ -11,11 +11,11 @@ use chronik_core::{
 use crate::api::bootstrap as schema;
 
 /// Converts the local server's role in the cluster to its API form.
-pub(crate) fn local_role(group: &Group) -> schema::LocalClusterRole {
+pub(crate) fn local_role(role: LocalServerRole) -> schema::LocalClusterRole {
     schema::LocalClusterRole {
-        founder: group.me.founder,
-        voter: group.me.voter,
-        ordinal: group.me.ordinal,
+        founder: role.founder,
+        voter: role.voter,
+        ordinal: role.ordinal,
     }
 }
 
