@@ -44,85 +44,94 @@ mod fixture;
 #[cfg(test)]
 mod tests;
 
-use self::expiry::Expiry;
-use self::paxos::instance::PaxosInstance;
-use self::storage::outbox::Outbox;
-use self::timers::BootstrapTimers;
-use crate::{
-    bootstrap::local_server::{
+use self::{
+    expiry::Expiry,
+    local_server::{
         all_founders_empty_check::EmptyDataCheck, expired_history::AbsenceCheck,
         rollback_guard::RollbackGuard,
     },
-    node::{Endpoints, NodeId, Role},
+    paxos::instance::PaxosInstance,
+    storage::outbox::Outbox,
+    timers::BootstrapTimers,
 };
+use crate::node::{Endpoints, NodeId, Role};
 
-pub use self::cluster::founder_expectation::{
-    FounderExpectation, InvalidFounderCount, MOST_FOUNDERS, NamedFounders,
-};
-pub use self::cluster::initial_config::{Founder, InitialConfig, Override};
-pub use self::cluster::server_id::ServerId;
-pub use self::cluster::{Cluster, Voter, VoterName};
-pub use self::config::{BallotTiming, BootstrapPolicy, Config, ServerJoinMethod};
-pub use self::message::{
-    Accept, AcceptedBefore, Body, EmptyDataProbe, Message, Nack, Outgoing, Prepare, Promise,
-    Refusal, ReplicatedStateResponse,
-};
-pub use self::operator::author::{Author, AuthorName, RECOVERY_AUTHOR};
-pub use self::operator::directive::{
-    Directive, DirectiveAction, DirectiveId, DirectiveSummary, GoneTarget,
-};
-pub use self::operator::forget_directive::{ForgetRefused, LastNodeGeneration, NodeTombstone};
-pub use self::operator::override_proposal::OverrideProposal;
-pub use self::operator::override_reply::OverrideReply;
-pub use self::operator::{DataLoss, OverrideRefused, ResetRefused, ResolveRefused, VouchRefused};
-pub use self::paxos::ballot::Ballot;
-pub use self::paxos::certificate::{Acceptance, Certificate, InvalidConfigCertificate};
-pub use self::paxos::electorate::Electorate;
-pub use self::peer_view::{Contact, PeerView, PeerViewEntry, SeedListing};
-pub(crate) use self::peer_view::{PeerTable, SeedCoverage, SeedView};
-pub use self::replicated::signed_server_report::{
-    GroupReport, ListIndex, Report, ReportRef, ServerDataClaim, VoterListGeneration,
-};
-pub use self::replicated::state::{DirectiveScope, ReplicatedState, Retirement};
-pub use self::server_report::{
-    EstablishedReport, ReportRefused, ServerReport, VoterRef, VoterReport,
-};
-pub use self::status::{Server, Status};
-pub use self::storage::distrust_reasons::UntrustedRecord;
-pub use self::storage::outbox::UnsavedRecord;
-pub use self::storage::record::{
-    AcceptedProposal, BootstrapRecord, NodeRecord, PerClusterNameState,
-};
-pub(crate) use self::storage::start_history::is_further;
-pub use self::storage::start_history::{BootstrapRecipient, LastStart, StartHistory};
-pub(crate) use self::timers::pull_spread;
-pub(crate) use self::{
-    expiry::KEPT_REPORTS,
-    operator::override_proposal,
-    replicated::{
-        active_clusters::ActiveClusters, reported_endpoints::ReportedEndpoints, state::Usage,
+pub use self::{
+    cluster::{
+        Cluster, Voter, VoterName,
+        founder_expectation::{
+            FounderExpectation, InvalidFounderCount, MOST_FOUNDERS, NamedFounders,
+        },
+        initial_config::{Founder, InitialConfig, Override},
+        server_id::ServerId,
     },
-    server_report::KnownAgent,
-    storage::start_history::EmptyServerClass,
+    config::{BallotTiming, BootstrapPolicy, Config, ServerJoinMethod},
+    decision::{Conflict, Decision, Group, LocalServerRole},
+    local_server::{
+        admission_status::{AdmissionDelay, AdmissionStatus},
+        recovery::{CancelRefused, RecoveryRequest},
+    },
+    message::{
+        Accept, AcceptedBefore, Body, EmptyDataProbe, Message, Nack, Outgoing, Prepare, Promise,
+        Refusal, ReplicatedStateResponse,
+    },
+    operator::{
+        DataLoss, OverrideRefused, ResetRefused, ResolveRefused, VouchRefused,
+        author::{Author, AuthorName, RECOVERY_AUTHOR},
+        directive::{Directive, DirectiveAction, DirectiveId, DirectiveSummary, GoneTarget},
+        forget_directive::{ForgetRefused, LastNodeGeneration, NodeTombstone},
+        override_proposal::OverrideProposal,
+        override_reply::OverrideReply,
+    },
+    paxos::{
+        ballot::Ballot,
+        certificate::{Acceptance, Certificate, InvalidConfigCertificate},
+        electorate::Electorate,
+    },
+    peer_view::{Contact, PeerView, PeerViewEntry, SeedListing},
+    reason::{
+        Reason, ReasonEntry,
+        list_format::{
+            DisplayList, ElectorateSummary, Founders, OtherExpect, Silence, SilentAddr,
+            UnmatchedVoters,
+        },
+        wait_cause::WaitCause,
+    },
+    replicated::{
+        signed_server_report::{
+            GroupReport, ListIndex, Report, ReportRef, ServerDataClaim, VoterListGeneration,
+        },
+        state::{DirectiveScope, ReplicatedState, Retirement},
+    },
+    server_report::{EstablishedReport, ReportRefused, ServerReport, VoterRef, VoterReport},
+    status::{Server, Status},
+    storage::{
+        distrust_reasons::UntrustedRecord,
+        outbox::UnsavedRecord,
+        record::{AcceptedProposal, BootstrapRecord, NodeRecord, PerClusterNameState},
+        start_history::{BootstrapRecipient, LastStart, StartHistory},
+    },
+    successors::Successors,
 };
-pub use crate::bootstrap::decision::{Conflict, Decision, Group, LocalServerRole};
-pub use crate::bootstrap::local_server::admission_status::{AdmissionDelay, AdmissionStatus};
-pub use crate::bootstrap::local_server::recovery::{CancelRefused, RecoveryRequest};
-pub use crate::bootstrap::reason::list_format::{
-    DisplayList, ElectorateSummary, Founders, OtherExpect, Silence, SilentAddr, UnmatchedVoters,
-};
-pub use crate::bootstrap::reason::{Reason, ReasonEntry, wait_cause::WaitCause};
-pub use crate::bootstrap::successors::Successors;
-pub(crate) use crate::bootstrap::{
+pub use crate::{cluster_id::ClusterId, membership::Attestation};
+
+pub(crate) use self::{
     cluster_selection::Selection,
+    expiry::KEPT_REPORTS,
     inputs::DecisionInputs,
     local_server::{
         data_identity, expired_history, moved_data, reused_endpoint, rollback_guard,
         snapshot_restore,
     },
+    operator::override_proposal,
+    peer_view::{PeerTable, SeedCoverage, SeedView},
+    replicated::{
+        active_clusters::ActiveClusters, reported_endpoints::ReportedEndpoints, state::Usage,
+    },
+    server_report::KnownAgent,
+    storage::start_history::{EmptyServerClass, is_further},
+    timers::pull_spread,
 };
-pub use crate::cluster_id::ClusterId;
-pub use crate::membership::Attestation;
 
 /// The bootstrap state machine of one agent.
 ///

@@ -103,8 +103,8 @@ impl Selector<'_> {
     /// ignored.
     ///
     /// A competing cluster is ignored if an operator created it with `bootstrap override`, no server says that it
-    /// belongs to it, and all its initial members are live join-only agents. Current agents refuse such an override,
-    /// but older versions accept it.
+    /// belongs to it, and all its initial members are live join-only agents. Agents refuse such an override, but a
+    /// stored record may have one.
     fn unchallenged_cluster(&self) -> Option<ClusterId> {
         let clusters = self.active.clusters.values();
         let contenders: Vec<_> = clusters

@@ -223,8 +223,7 @@ pub enum Refusal {
     /// or is not in `--founders`.
     #[n(2)]
     NotTakingPart,
-    /// The number of known servers exceeds the sender's server limit. In older versions, that limit is 2N - 1 for
-    /// `--bootstrap-expect` N.
+    /// The number of known servers exceeds the sender's server limit.
     #[n(3)]
     TooManyServers,
     /// The sender's server holds data.

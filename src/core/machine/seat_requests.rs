@@ -56,7 +56,7 @@ impl Machine {
     ///
     /// # Errors
     /// Fails if the data may not start on this host. The creator's first report also fails until a ballot has made its
-    /// seat full, and for good if another host has the role. The start of an empty server that joins likewise needs a ballot.
+    /// seat full, and permanently if another host has the role. The start of an empty server that joins likewise needs a ballot.
     pub fn check_report(
         &mut self,
         seat_report: SeatReport,
@@ -68,11 +68,7 @@ impl Machine {
             is_start,
             is_unnamed,
         } = seat_report;
-        let route = &mut self.voters.succession.intent.server.route;
-        route.is_unnamed = is_unnamed;
-        if is_unnamed {
-            route.note_seat_request(now);
-        }
+        self.voters.succession.note_report(is_unnamed, now);
         self.refresh_tracker.mark_outdated();
 
         let starts_empty = is_start && !report.has_state;

@@ -19,7 +19,7 @@ const WAITING_TIMEOUT: Duration = Duration::from_secs(15);
 /// and gossiped. The interval starts short, because a newly started server changes quickly, and doubles up to the
 /// maximum.
 const PROGRESS_RECORD_INTERVAL: (Duration, Duration) =
-    (Duration::from_secs(2), Duration::from_secs(60));
+    (Duration::from_secs(2), Duration::from_mins(1));
 /// The same while another host waits with data, which may be a snapshot of this server's.
 const URGENT_RECORD_INTERVAL: Duration = Duration::from_secs(2);
 

@@ -44,12 +44,7 @@ impl Machine {
         if self.is_other_server(&report.server_id, now) {
             return;
         }
-        self.voters
-            .succession
-            .intent
-            .server
-            .route
-            .note_decision_request(now);
+        self.voters.succession.note_decision_request(now);
         let report = self.track_report(report, now);
         self.record_heartbeat(report, now);
     }
@@ -91,10 +86,9 @@ impl Machine {
             return self.bootstrap_status.decision_for(server_id);
         }
 
-        let route = &mut self.voters.succession.intent.server.route;
-        route.note_decision_request(now);
+        self.voters.succession.note_decision_request(now);
         // The server starts from its seat, so this is someone else's read.
-        if route.uses_seat() && server_id.is_none() {
+        if self.voters.succession.is_seat_used() && server_id.is_none() {
             return self.decide(now);
         }
         self.answer(server_id, now)

@@ -72,7 +72,7 @@ pub(super) struct CreatorOrder {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Intent {
-    pub(crate) server: ServerIntent,
+    pub(super) server: ServerIntent,
     pub(crate) participation: Participation,
     /// The value of `--replace-failed`; `None` for `never`.
     pub(crate) replace_after: Option<Duration>,

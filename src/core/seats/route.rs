@@ -19,7 +19,7 @@ pub(crate) struct Route {
     /// True if the server reports without an id, as only one does that ignores the decision.
     pub(crate) is_unnamed: bool,
     /// Set while the server counts as asking for its peers.
-    pub(crate) asks_until: Option<Instant>,
+    pub(super) asks_until: Option<Instant>,
     /// The first request for the decision since the last one for the peers.
     decision_asked_at: Option<Instant>,
 }
@@ -30,14 +30,19 @@ impl Route {
         self.has_launcher || self.is_unnamed
     }
 
-    pub(crate) fn note_seat_request(&mut self, now: Instant) {
+    pub(crate) fn is_asking(self, now: Instant) -> bool {
+        self.asks_until.is_some_and(|until| now < until)
+    }
+
+    pub(super) fn note_seat_request(&mut self, now: Instant) {
         self.asks_until = Some(now + REQUEST_TIME);
         self.decision_asked_at = None;
     }
 
-    pub(crate) fn note_decision_request(&mut self, now: Instant) {
+    /// Forgets the seat unless the server is asking for it, so that a `bootstrap` which is now given out counts.
+    pub(super) fn note_decision_request(&mut self, now: Instant) {
         let first = *self.decision_asked_at.get_or_insert(now);
-        if now >= first + DECISION_DELAY {
+        if !self.is_asking(now) || now >= first + DECISION_DELAY {
             *self = Self::default();
         }
     }

@@ -25,7 +25,29 @@ impl Succession {
         self.intent.server.route.has_launcher |= asker == Asker::Launcher;
     }
 
-    /// Notes whether the `answer` to that request leaves the server waiting for the choice of a creator.
+    /// Notes whether the server has reported without an id, as only one does that asks for its peers.
+    pub(crate) fn note_report(&mut self, is_unnamed: bool, now: Instant) {
+        let route = &mut self.intent.server.route;
+        route.is_unnamed = is_unnamed;
+        if is_unnamed {
+            route.note_seat_request(now);
+        }
+    }
+
+    /// Notes a request for the decision. Once a creator has begun, it says nothing about the server's route.
+    pub(crate) fn note_decision_request(&mut self, now: Instant) {
+        let seats = self.consensus().and_then(Consensus::seats);
+        if !seats.is_some_and(|seats| seats.creation.is_begun(self.is_undecided())) {
+            self.intent.server.route.note_decision_request(now);
+        }
+    }
+
+    /// Returns true if a report has shown that the server starts from its seat.
+    pub(crate) fn is_seat_used(&self) -> bool {
+        self.intent.server.route.uses_seat()
+    }
+
+    /// Notes whether the `answer` to a request leaves the server waiting for the choice of a creator.
     pub(crate) fn note_answer(&mut self, answer: &Result<Peers, NoPeers>, now: Instant) {
         let intent = &mut self.intent.server;
         match answer {

@@ -14,9 +14,7 @@ pub(super) fn asker(seating: &Seating<'_>, decision: &Decision, now: Instant) ->
     let depends_on_seat = match decision {
         _ if seating.view.is_listed_by_server => false,
         // This could make a second cluster beside the creator's. Until there is one, a read must not withhold it for long.
-        Decision::Bootstrap(_) => {
-            seating.is_creation_begun() || route.asks_until.is_some_and(|until| now < until)
-        }
+        Decision::Bootstrap(_) => seating.is_creation_begun() || route.is_asking(now),
         _ => route.uses_seat() || seating.check_presented(now).is_err(),
     };
 

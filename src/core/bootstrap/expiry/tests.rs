@@ -1,5 +1,7 @@
 //! Tests what expires, what stays, and what agents make of each other's history.
 
+use std::assert_matches;
+
 use super::{
     commands::KEPT_COMMANDS,
     fixture::{Agent, CLUSTER, Deployment, Stage, Turnover, empty_server, server_with_data},
@@ -62,7 +64,7 @@ fn young_cluster_has_the_digest_of_earlier_releases() {
     );
 }
 
-/// An earlier release kept the history of 256 successive voters. One of the last three is upgraded, and a peer then
+/// A stored record has the history of 256 successive voters. One of the last three starts with it, and a peer then
 /// sends it the whole history again.
 #[test]
 fn full_state_shrinks_when_it_is_opened_and_stays_small_when_it_is_sent_again() {
@@ -133,7 +135,7 @@ fn non_voter_that_misses_a_few_replacements_starts_again() {
     deployment.inform(&mut replica);
 
     // `Join` lets a non-voter start. A server that may be a removed voter would have to wait.
-    assert!(matches!(replica.machine.decision(), Decision::Join(_)));
+    assert_matches!(replica.machine.decision(), Decision::Join(_));
 }
 
 /// The history has expired, but a restarted voter's own state suffices: it hears from no peer here.
@@ -146,7 +148,7 @@ fn voter_of_an_old_cluster_resumes_alone() {
     let mut restarted = Agent::restart(voter.host, WITHOUT_KEY, voter.record().clone());
     restarted.attest(server_with_data(voter.host, no_start_counter));
 
-    assert!(matches!(restarted.machine.decision(), Decision::Resume(_)));
+    assert_matches!(restarted.machine.decision(), Decision::Resume(_));
 }
 
 /// A checkpoint stands in for expired history, and says whose voter lists to trust. An outsider lists itself as the
@@ -237,7 +239,7 @@ fn voter_that_was_away_for_long_resumes_without_a_key() {
 
     deployment.inform(&mut returning);
 
-    assert!(matches!(returning.machine.decision(), Decision::Resume(_)));
+    assert_matches!(returning.machine.decision(), Decision::Resume(_));
 }
 
 /// The golden file pins the stored format. It holds a voter's record in which the early voter lists have expired, so
@@ -349,7 +351,7 @@ fn server_that_gossip_has_dropped_holds_back_only_a_newcomer_at_its_own_endpoint
 
     list_voter_by_endpoint_of(&mut deployment, never_used_host);
     let at_unused = decision_for_empty_newcomer_at(&deployment, never_used_host);
-    assert!(matches!(at_unused, Decision::Join(_)));
+    assert_matches!(at_unused, Decision::Join(_));
 
     list_voter_by_endpoint_of(&mut deployment, departed);
     let at_departed = decision_for_empty_newcomer_at(&deployment, departed);

@@ -1,7 +1,7 @@
 //! Defines the checkpoint, which keeps what a cluster's expired reports have established.
 //!
-//! A checkpoint is stored and sent in the form of a report, so the state file and the messages have the format of earlier
-//! releases. Its key is derived from the cluster id and is no secret, so its signature proves nothing. It is therefore
+//! A checkpoint is stored and sent in the form of a report, so the state file and the messages need no entry of
+//! their own for it. Its key is derived from the cluster id and is no secret, so its signature proves nothing. It is therefore
 //! never merged like a report: each agent writes its own.
 
 use std::{cmp::Reverse, collections::BTreeSet};

@@ -9,8 +9,7 @@ use crate::{
 };
 
 /// The placeholder server id that is stored when a caller that gave no server id was told to bootstrap. A placeholder
-/// is used instead of a new [`BootstrapRecipient`] variant so that older agent versions can still read the state file.
-/// They take it for another server's id, and make their server wait.
+/// is used instead of a new [`BootstrapRecipient`] variant because the format of the state file has no other.
 const ANONYMOUS: &str = "(anonymous request)";
 /// The placeholder for a caller that was given its peers, rather than the decision to bootstrap.
 const PEERS_REQUEST: &str = "(request for peers)";
@@ -69,8 +68,8 @@ pub enum BootstrapRecipient {
     Nobody,
     /// Only the server with this id has been told to initialise.
     Server(ServerId),
-    /// Several servers with different ids were told to initialise, so any server is assumed to be one of them. Older
-    /// agent versions also stored this value for a request without a server id.
+    /// Several servers with different ids were told to initialise, so any server is assumed to be one of them. A stored
+    /// record may also have this value for a request without a server id.
     Anybody,
 }
 

@@ -1,5 +1,7 @@
 //! Tests of which reports about a cluster are trusted, and of conflicts between two clusters.
 
+use std::assert_matches;
+
 use super::*;
 use crate::bootstrap::replicated::authoritative_reports::ReportAuthority;
 
@@ -99,13 +101,10 @@ fn report_of_other_cluster_is_rejected_with_local_warning() {
 
     // The peers are sent nothing, and the founder keeps its decision. The warning is a remark on that decision.
     let wrong = host.server_reports_cluster(&cluster_report(foreign_cluster_id(), Index(5), &[]));
-    assert!(matches!(wrong, Err(ReportRefused::OtherCluster { .. })));
+    assert_matches!(wrong, Err(ReportRefused::OtherCluster { .. }));
     assert_eq!(host.save_and_send(), []);
     assert_eq!(host.decision(), "bootstrap");
-    assert!(matches!(
-        host.machine.remarks(),
-        [Reason::ServerDisagrees { .. }, ..]
-    ));
+    assert_matches!(host.machine.remarks(), [Reason::ServerDisagrees { .. }, ..]);
 
     // A report of the right cluster clears the warning. It shows that the cluster runs, so the founder resumes.
     host.server_reports_cluster(&cluster_report(cluster.id(), Index(1), &[]))

@@ -1,5 +1,7 @@
 //! Tests of operator directives: resolving conflicts, resetting agents, and forgetting nodes.
 
+use std::assert_matches;
+
 use super::*;
 
 #[test]
@@ -13,9 +15,7 @@ fn split_brain_is_conflict_until_operator_resolves_it() {
         panic!("{:?}", host.machine.decision())
     };
     assert_eq!(conflict.clusters, [cluster.id(), rival.id()]);
-    assert!(
-        matches!(&conflict.reasons[..], [Reason::TwoClusters { ours, .. }] if *ours == cluster.id())
-    );
+    assert_matches!(&conflict.reasons[..], [Reason::TwoClusters { ours, .. }] if *ours == cluster.id());
 
     // The conflict survives a restart.
     let mut host = Host::restarted(config_expecting(3), host.disk.clone());

@@ -1,5 +1,7 @@
 //! Tests of overrides: initial configurations that an operator chooses and that all their founders must accept.
 
+use std::assert_matches;
+
 use super::*;
 
 /// No server has reported that the original cluster runs, so an operator's override replaces it as soon as all of the
@@ -303,10 +305,7 @@ fn unaccepted_override_does_not_move_server_already_told_to_bootstrap() {
     told.receive(PEER_E, accepted_override);
     assert_eq!(told.decision(), "bootstrap");
     assert_eq!(told.machine.cluster().unwrap().id, original.id());
-    assert!(matches!(
-        told.machine.remarks(),
-        [Reason::TwoClusters { .. }, ..]
-    ));
+    assert_matches!(told.machine.remarks(), [Reason::TwoClusters { .. }, ..]);
 }
 
 /// Each override adds a configuration to the agent's state, which holds a limited number.

@@ -1,6 +1,8 @@
 //! Tests of persistent state: no message is sent before the state it depends on is written, and a node with untrusted
 //! state does not vote.
 
+use std::assert_matches;
+
 use super::*;
 
 #[test]
@@ -29,10 +31,10 @@ fn messages_and_decision_are_held_until_record_is_saved() {
 
     // Only the first write completes.
     host.machine.saved(promise_write, host.now);
-    assert!(matches!(
+    assert_matches!(
         host.machine.poll_message().unwrap().message.body,
         Body::Promise(_)
-    ));
+    );
     assert_eq!(
         host.decision(),
         "wait",
@@ -254,7 +256,7 @@ fn successful_save_does_not_clear_unreadable_record_fault() {
     host.machine.save_failed("disk full".to_owned(), host.now);
     host.machine.saved(unsaved, host.now);
 
-    assert!(matches!(host.machine.fault(), Some(Reason::Fault { .. })));
+    assert_matches!(host.machine.fault(), Some(Reason::Fault { .. }));
 }
 
 #[test]
@@ -415,7 +417,7 @@ fn does_not_request_announced_state_during_fault() {
             .handle_message(id(PEER_B), &announcement, host.now);
     }
 
-    assert!(matches!(healthy.save_and_send()[..], [(_, Body::Ask(_))]));
+    assert_matches!(healthy.save_and_send()[..], [(_, Body::Ask(_))]);
     assert_eq!(faulty.save_and_send(), []);
 }
 
@@ -443,10 +445,7 @@ fn duplicate_id_takes_precedence_over_rival_cluster() {
     host.save_and_send();
     host.receive(PEER_E, config_push(&rival));
     assert_eq!(host.decision(), "bootstrap");
-    assert!(matches!(
-        host.machine.remarks(),
-        [Reason::TwoClusters { .. }, ..]
-    ));
+    assert_matches!(host.machine.remarks(), [Reason::TwoClusters { .. }, ..]);
 
     // Another process, at `addr`, uses this node's id.
     host.set_peer_view(PeerView {

@@ -1,5 +1,7 @@
 //! Tests of how the local server's reports determine its bootstrap decision.
 
+use std::assert_matches;
+
 use super::*;
 
 /// The server's report about its data: one dimension of the decision table.
@@ -160,7 +162,7 @@ fn started_server_found_empty_is_treated_as_data_loss() {
     let mut host =
         Host::with_initial_config(config_expecting(3), &founded_by([LOCAL, PEER_B, PEER_C]));
     let decision = host.server_requests_start(empty_server("first"));
-    assert!(matches!(decision, Decision::Bootstrap(_)));
+    assert_matches!(decision, Decision::Bootstrap(_));
     host.save_and_send();
 
     let mut host = Host::restarted(config_expecting(3), host.disk.clone());
@@ -168,7 +170,7 @@ fn started_server_found_empty_is_treated_as_data_loss() {
     assert_eq!(host.reasons(), ["server_state_lost"]);
 
     let decision = host.server_requests_start(empty_server("first"));
-    assert!(matches!(decision, Decision::Wait { .. }));
+    assert_matches!(decision, Decision::Wait { .. });
 }
 
 /// A delayed response that a founder is empty is ignored if it answers a request from before a restart.

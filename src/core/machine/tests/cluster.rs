@@ -286,7 +286,7 @@ impl Agents {
         let mut machine = Machine::new(gossip, config, record.clone(), rng, self.now);
         let stored = self.successions.get(&agent).cloned();
         machine.start_succession(self.participation, stored, seed, self.now);
-        machine.set_replace_after(Some(Duration::from_secs(3600)));
+        machine.set_replace_after(Some(Duration::from_hours(1)));
         machine.set_seeds([1, 2, 3].map(addr), self.now);
         machine.set_tag(ReservedTag::Checks, Some("db=passing,copy"), self.now);
         if self.is_in_cloud {

@@ -97,6 +97,23 @@ fn reads_only_delay_servers_that_follow_the_decision() {
 }
 
 #[test]
+fn decision_after_an_abandoned_launcher_counts() {
+    let mut agents = Agents::new();
+
+    agents.start(&[1, 2, 3]);
+    agents.report(1, Data::Empty);
+    agents.report(2, Data::Empty);
+    for _ in 0..3 {
+        agents.wait();
+    }
+    agents.ask_for_decision(1);
+    agents.ask_for_decision(2);
+    agents.report(3, Data::Empty);
+
+    assert_transcript(&agents, "decision_after_an_abandoned_launcher_counts");
+}
+
+#[test]
 fn restarted_server_without_a_quorum_gets_one_answer() {
     let mut agents = with_three_copies();
 

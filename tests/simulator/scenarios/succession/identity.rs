@@ -474,6 +474,7 @@ fn voter_with_a_missing_voters_server_id_counts_once() {
 fn join(group: &mut Group, host: HostIndex) -> Result<Peers, NoPeers> {
     let answer = start(group, host, None)?;
     let report = SeatReport {
+        is_unnamed: true,
         report: server_report(group, host, Data::Absent),
         identity: Some(DataIdentity {
             cluster_id: answer.cluster_id,
@@ -510,6 +511,7 @@ fn ask_once(group: &mut Group, host: HostIndex, earlier: Option<&Peers>) -> Resu
         Data::Absent
     };
     let report = SeatReport {
+        is_unnamed: true,
         report: server_report(group, host, data),
         identity: earlier.map(|peers| DataIdentity {
             cluster_id: peers.cluster_id,

@@ -507,6 +507,7 @@ impl Run {
 
     fn report(&self, host: HostIndex, data: Data, place: Option<Place>) -> SeatReport {
         SeatReport {
+            is_unnamed: true,
             report: ServerReport {
                 unwritten: data == Data::Absent && self.servers[&host].is_unwritten,
                 ..server_report(&self.group, host, data)

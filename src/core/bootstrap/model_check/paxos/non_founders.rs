@@ -1,5 +1,7 @@
 //! Model checks for servers outside the initial configuration: their data, and their overrides.
 
+use std::assert_matches;
+
 use super::harness::{Node, bootstrapped_state, find_violation, live_peer};
 use crate::bootstrap::{
     Author, BootstrapPolicy, BootstrapRecord, Config, DataLoss, Decision, DirectiveScope, PeerView,
@@ -162,7 +164,7 @@ fn find_takeover_by_join_only_agent(
             .machine
             .handle_sightings(peer_view.clone(), outsider.now);
         let before = founder.machine.decision().clone();
-        assert!(matches!(before, Decision::Bootstrap(_)));
+        assert_matches!(before, Decision::Bootstrap(_));
         for step in trace {
             match step {
                 Post(loss) if outsider.machine.offers().is_empty() => {

@@ -186,7 +186,7 @@ impl Model {
                 }
             }
             Step::HourPasses => {
-                node.now += Duration::from_secs(3_600);
+                node.now += Duration::from_hours(1);
                 node.machine.handle_timeout(node.now);
             }
             Step::Answer(peer) => {
