@@ -605,14 +605,6 @@ impl Planner {
             .iter()
             .filter_map(|(id, member)| Some((id.clone(), member.node?)))
             .collect();
-
-        // Mutation tests disable these two safeguards by taking away the ability that each needs.
-        if self.disabled == Some(Safeguard::Progress) {
-            server.abilities.has_comparable_index = false;
-        }
-        if self.disabled == Some(Safeguard::Takeover) {
-            server.abilities.takeover = Takeover::Unsupported;
-        }
         server
     }
 

@@ -119,9 +119,6 @@ impl World {
                 current,
             )];
         }
-        if mutant == Mutant::ReplicasSuffice {
-            groups.retain(|group| group.current.len() != 2);
-        }
         observation.facts.placement = Placement {
             is_pinned: mutant != Mutant::FreeGrowth,
             unsupported: (self.server == Server::Unsupported).then(String::new),
@@ -154,7 +151,9 @@ impl World {
             if consents && mutant == Mutant::ConsentOverridesVersion {
                 observation.facts.placement.unsupported = None;
             }
-            observation.facts.accepts_data_loss = consents;
+            let is_free =
+                mutant == Mutant::ReplicasSuffice && matches!(request, OperatorRequest::Replace(_));
+            observation.facts.accepts_data_loss = consents || is_free;
             observation.facts.placement.is_pinned = !(consents && mutant == Mutant::NewOrdinal);
             if let Ok(Ok(RequestEvaluation::Does(plan))) =
                 decider.request(&request, &observation, now)

@@ -14,7 +14,7 @@ use chronik_rules::{
     admission::{Change, ClusterObservation, JoiningServer, NamedMember, Step},
     planner::{
         AwaitedStep, Desired, Evidence, Inputs, POLL_INTERVAL, Plan, Planner, Request, Safeguard,
-        ServerView, StepError, Update, WriteCheck, removal_intent::RemovalIntent,
+        ServerView, StepError, Takeover, Update, WriteCheck, removal_intent::RemovalIntent,
         second_voter::NewVoter,
     },
 };
@@ -612,6 +612,12 @@ impl Deployment {
             .members
             .values()
             .filter(|it| !it.status.is_active() && ended.contains(&it.addr));
+        let mut server = server.clone();
+        server.abilities.has_comparable_index &= self.setup.mutant != Some(Safeguard::Progress);
+        if self.setup.mutant == Some(Safeguard::Takeover) {
+            server.abilities.takeover = Takeover::Unsupported;
+        }
+
         let inputs = Inputs {
             me: machine.me().id,
             desired: Desired {
@@ -622,7 +628,7 @@ impl Deployment {
                 is_in_maintenance: false,
                 skips_periodic_comparison: false,
             },
-            server,
+            server: &server,
             cluster: machine.bootstrap_status().cluster.as_ref().unwrap(),
             agents: machine.membership(),
             terminated: &terminated.map(|agent| agent.id).collect(),
