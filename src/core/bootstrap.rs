@@ -163,6 +163,8 @@ pub struct Bootstrap {
     /// A reason from the backup store to start no ballot, to cast no vote in a peer's, and not to start the server.
     hold: Option<Reason>,
     selection: Selection,
+    /// True if an input has arrived since the last call of `finish_input`.
+    has_input: bool,
 }
 
 impl Bootstrap {
@@ -189,9 +191,10 @@ impl Bootstrap {
             empty_data_check: EmptyDataCheck::default(),
             wait_reasons: Vec::new(),
             hold: None,
+            has_input: false,
             inputs,
         };
-        bootstrap.advance(now);
+        bootstrap.note_input(now);
         bootstrap
     }
 
@@ -233,7 +236,7 @@ impl Bootstrap {
             self.timers.on_ballot_failed(now);
         }
 
-        self.advance(now);
+        self.note_input(now);
     }
 
     /// Returns true if a fault or a hold keeps this agent from acting on a message.
@@ -286,7 +289,7 @@ impl Bootstrap {
         }
 
         self.inputs.set_peer_view(peer_view);
-        self.advance(now);
+        self.note_input(now);
     }
 
     /// Adds, replaces or removes one peer. The decision follows with the next input.
@@ -311,7 +314,7 @@ impl Bootstrap {
     /// Like [`Self::handle_sightings`], for a caller that passes the peers to [`Self::set_peer`].
     pub(crate) fn handle_seeds(&mut self, seeds: SeedView, now: Instant) {
         self.inputs.set_seed_view(seeds);
-        self.advance(now);
+        self.note_input(now);
     }
 
     /// Updates the local server's endpoints and its zone (such as a data centre). A new cluster's initial voters are
@@ -329,7 +332,7 @@ impl Bootstrap {
     pub fn set_hold(&mut self, hold: Option<Reason>, now: Instant) {
         if self.hold != hold {
             self.hold = hold;
-            self.advance(now);
+            self.note_input(now);
         }
     }
 
@@ -340,7 +343,7 @@ impl Bootstrap {
 
     /// Runs any timed work that is due, such as starting a ballot or resending a request.
     pub fn handle_timeout(&mut self, now: Instant) {
-        self.advance(now);
+        self.note_input(now);
     }
 
     /// Returns the next message to send. The protocol tolerates loss, duplication and reordering.

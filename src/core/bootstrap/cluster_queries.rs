@@ -145,7 +145,7 @@ impl Bootstrap {
     /// Forgets every cluster. The caller checks that this agent has no vote, and no other [stake](Self::has_stake).
     pub(crate) fn forget_clusters(&mut self, now: Instant) {
         self.paxos.forget_clusters();
-        self.advance(now);
+        self.note_input(now);
     }
 
     /// Returns the initial configurations of the active clusters, if there may be several and none has had a server.
@@ -167,6 +167,6 @@ impl Bootstrap {
     /// Deletes the initial configuration of one of the [`Self::serverless_rivals`]. A peer that keeps it can send it again.
     pub(crate) fn discard_cluster(&mut self, id: ClusterId, now: Instant) {
         self.paxos.remove_certificate(id);
-        self.advance(now);
+        self.note_input(now);
     }
 }

@@ -60,7 +60,7 @@ impl Bootstrap {
         let misreported = names_other_cluster.then_some(report.cluster_id);
         self.inputs.set_misreported(misreported);
 
-        self.advance(now);
+        self.note_input(now);
         result
     }
 
@@ -68,7 +68,7 @@ impl Bootstrap {
     /// the agents have agreed on. It is kept in memory only and is not replicated.
     pub fn server_lists(&mut self, list: Option<EstablishedReport>, now: Instant) {
         self.inputs.set_server_list(list);
-        self.advance(now);
+        self.note_input(now);
     }
 
     /// Returns the agents whose hosts must have stopped before the local data takes its voter's place, each with true if
@@ -87,7 +87,7 @@ impl Bootstrap {
     pub(crate) fn set_stopped_agents(&mut self, agents: BTreeSet<NodeId>, now: Instant) -> bool {
         let has_changed = self.inputs.set_stopped_agents(agents);
         if has_changed {
-            self.advance(now);
+            self.note_input(now);
         }
         has_changed
     }
@@ -148,7 +148,7 @@ impl Bootstrap {
         });
 
         if self.start_history(cluster_id) != before.as_ref() {
-            self.advance(now);
+            self.note_input(now);
         }
     }
 
@@ -194,7 +194,7 @@ impl Bootstrap {
             self.inputs.record_waiting(now);
             self.inputs.set_server(report);
         }
-        self.advance(now);
+        self.note_input(now);
     }
 
     /// Returns the id of the agent that runs beside the cluster's leader, if it has recently told this agent whether

@@ -49,7 +49,7 @@ impl Bootstrap {
     pub fn saved(&mut self, unsaved: UnsavedRecord, now: Instant) {
         self.outbox.saved(unsaved);
         if self.inputs.clear_save_failed() {
-            self.advance(now);
+            self.note_input(now);
         }
     }
 
@@ -60,7 +60,7 @@ impl Bootstrap {
     pub fn save_failed(&mut self, why: String, now: Instant) {
         self.inputs
             .set_save_failed(why, self.outbox.record().has_started_server());
-        self.advance(now);
+        self.note_input(now);
     }
 
     /// Returns true if the replicated state and the local server's start history have no unsaved changes.
@@ -81,7 +81,7 @@ impl Bootstrap {
     /// A fault which says that the state may be a copy keeps the server from starting at all.
     pub fn handle_fault(&mut self, fault: Reason, now: Instant) {
         self.inputs.set_fault(fault);
-        self.advance(now);
+        self.note_input(now);
     }
 
     /// Returns the reason why the persistent state cannot be read, trusted or written, if there is one.
@@ -93,7 +93,7 @@ impl Bootstrap {
     /// already knows a chosen initial configuration, which makes earlier votes irrelevant.
     pub fn doubt(&mut self, distrust: UntrustedRecord, now: Instant) {
         self.paxos.distrust_record(distrust);
-        self.advance(now);
+        self.note_input(now);
     }
 
     /// Returns this node's persistent state under a new identity, or `None` if giving up the current id would lose

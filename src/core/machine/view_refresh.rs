@@ -164,6 +164,8 @@ impl Machine {
             || roster.list.is_restarted != self.voters.roster.list.is_restarted;
         self.voters.roster = roster;
         if has_new_input {
+            // The rollback guard and the expiry of reports depend on the voters.
+            self.bootstrap.handle_timeout(now);
             self.update_start(now);
             self.refresh_tracker.mark_outdated();
         }

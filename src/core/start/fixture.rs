@@ -25,7 +25,7 @@ macro_rules! inputs {
         pub(crate) fn $name(&mut self, $($arg: $type,)* now: Instant) $(-> $result)? {
             $(let $extra = self.$extra().to_owned();)?
             let result = self.bootstrap.$name($($arg,)* $(&$extra,)? now);
-            self.finish_input(now);
+            self.complete(now);
             result
         }
     )*};
@@ -51,7 +51,12 @@ impl Agent {
         &self.start.warnings
     }
 
+    /// Has the agent act on a change that the test has made to its fields.
     pub(crate) fn finish_input(&mut self, now: Instant) {
+        self.handle_timeout(now);
+    }
+
+    fn complete(&mut self, now: Instant) {
         self.bootstrap
             .finish_input(self.roster.successors.as_ref(), now);
         self.start = Start::without_seats(&self.bootstrap, &self.roster, now);
@@ -63,18 +68,18 @@ impl Agent {
 
     pub(crate) fn handle_server_report(&mut self, report: ServerReport, now: Instant) {
         self.record_heartbeat(report, now);
-        self.finish_input(now);
+        self.complete(now);
     }
 
     pub(crate) fn server_asks(&mut self, server_id: Option<&ServerId>, now: Instant) -> Decision {
         let decision = self.answer(server_id, now);
-        self.finish_input(now);
+        self.complete(now);
         decision
     }
 
     pub(crate) fn server_begins(&mut self, report: ServerReport, now: Instant) -> Decision {
         let decision = self.begin(report, now);
-        self.finish_input(now);
+        self.complete(now);
         decision
     }
 
@@ -88,7 +93,7 @@ impl Agent {
         let result = self
             .bootstrap
             .forget(id, last, by, self.roster.successors.as_ref(), now);
-        self.finish_input(now);
+        self.complete(now);
         result
     }
 
@@ -96,7 +101,7 @@ impl Agent {
         let is_claimed = self
             .bootstrap
             .declare_data_moved(self.roster.successors.as_ref(), now);
-        self.finish_input(now);
+        self.complete(now);
         is_claimed
     }
 
@@ -130,7 +135,7 @@ impl StartGate for Agent {
     }
 
     fn decide(&mut self, now: Instant) -> Decision {
-        self.finish_input(now);
+        self.complete(now);
         self.decision().clone()
     }
 }

@@ -1,6 +1,6 @@
-//! Drives the ballot after each input, and then the checks and exchanges that depend on the voters.
+//! Drives the ballot, the checks and the exchanges of state after a batch of inputs.
 
-use std::time::Instant;
+use std::{mem, time::Instant};
 
 use crate::bootstrap::{
     Bootstrap,
@@ -14,9 +14,16 @@ use crate::bootstrap::{
 };
 
 impl Bootstrap {
-    /// Completes a batch of inputs: expires reports, synchronises with peers, records the local server's state, and selects
-    /// the cluster. The `successors` keep their reports, and are the rollback guard's witnesses.
+    /// Completes a batch of inputs: expires reports, synchronises with peers, advances the ballot, records the local server's
+    /// state, and selects the cluster. The `successors` keep their reports, and are the rollback guard's witnesses.
     pub(crate) fn finish_input(&mut self, successors: Option<&Successors>, now: Instant) {
+        if mem::take(&mut self.has_input) {
+            self.act_on_input(successors, now);
+        }
+        self.select_cluster();
+    }
+
+    fn act_on_input(&mut self, successors: Option<&Successors>, now: Instant) {
         // An agent whose record is unusable ignores its peers' state, so it starts no exchange.
         if self.inputs.blocking_fault().is_none() {
             let expired = self
@@ -28,17 +35,25 @@ impl Bootstrap {
             self.run_anti_entropy(successors, now);
         }
 
+        self.evaluate_overrides(now);
+        let knows_cluster = !self.paxos.record().active_clusters().clusters.is_empty();
+        self.wait_reasons = if knows_cluster {
+            Vec::new()
+        } else {
+            self.drive_ballot(now)
+        };
+
         self.record_server_state(successors, now);
         let admission_expires_at = self.inputs.expire_admission_status(now);
         self.timers.wake_at(admission_expires_at);
         self.drive_empty_data_check(now);
 
         self.outbox.commit(self.paxos.record());
-        self.select_cluster();
     }
 
-    /// Runs after every input: applies the operators' directives, and advances the ballot.
-    pub(in crate::bootstrap) fn advance(&mut self, now: Instant) {
+    /// Runs after every input: applies the operators' directives, and updates who may take part in a ballot.
+    pub(in crate::bootstrap) fn note_input(&mut self, now: Instant) {
+        self.has_input = true;
         self.timers.clear_deadline();
         self.review_recovery(now);
 
@@ -64,14 +79,6 @@ impl Bootstrap {
         let forgotten = state.tombstones_by_node();
         self.inputs
             .adjust_electorate(&active.directives, &settled, &forgotten);
-        let knows_cluster = !active.clusters.is_empty();
-
-        self.evaluate_overrides(now);
-        self.wait_reasons = if knows_cluster {
-            Vec::new()
-        } else {
-            self.drive_ballot(now)
-        };
 
         // The messages queued for this input are held until the resulting record is on disk. Only state exchanges are
         // let through earlier, while the agent carries on from memory after a failed write.

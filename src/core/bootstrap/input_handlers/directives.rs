@@ -63,7 +63,7 @@ impl Bootstrap {
         }
 
         self.broadcast_state();
-        self.advance(now);
+        self.note_input(now);
         Ok(id)
     }
 
@@ -81,6 +81,6 @@ impl Bootstrap {
     ) {
         self.paxos.issue_directive(action, by);
         self.push_state(self.inputs.peer_ids());
-        self.advance(now);
+        self.note_input(now);
     }
 }

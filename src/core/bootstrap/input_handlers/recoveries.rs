@@ -39,7 +39,7 @@ impl Bootstrap {
         };
         self.apply_established_report(&report, decision)?;
         self.begin_recovery(cluster_id);
-        self.advance(now);
+        self.note_input(now);
         Ok(())
     }
 
@@ -86,7 +86,7 @@ impl Bootstrap {
 
         // The push goes to at most `MAX_PEERS_PER_BATCH` peers, which may include followers that otherwise only pull.
         self.push_state(self.inputs.peer_ids());
-        self.advance(now);
+        self.note_input(now);
     }
 
     /// Issues a directive to abandon each of these clusters that the directives so far have not ended.
@@ -184,7 +184,7 @@ impl Bootstrap {
         }
 
         self.withdraw_recovery(pending.request, cause);
-        self.advance(now);
+        self.note_input(now);
         Ok(())
     }
 
@@ -215,7 +215,7 @@ impl Bootstrap {
                 has_begun: false,
             }));
         }
-        self.advance(now);
+        self.note_input(now);
     }
 
     /// Starts the recovery whose voter list this node has just published.

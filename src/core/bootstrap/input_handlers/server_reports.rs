@@ -52,7 +52,7 @@ impl Bootstrap {
         let report = data_progress::infer_cluster_id(report, &self.inputs, decision);
         self.inputs.set_server(report);
         self.end_restore_confirmation(successors);
-        self.advance(now);
+        self.note_input(now);
     }
 
     /// Records that the local server is given `decision`. Without `server_id`, the id that it last sent is used.
@@ -83,7 +83,7 @@ impl Bootstrap {
             // founder that asks whether the server is empty, depend on that.
             self.inputs.record_waiting(now);
         }
-        self.advance(now);
+        self.note_input(now);
     }
 
     /// Marks the reports from now on as those of a start, or ends that.
@@ -107,7 +107,7 @@ impl Bootstrap {
         let joins_uncertified_cluster =
             matches!(decision, Decision::Join(_)) && !certificates.contains_key(&group.cluster_id);
         self.record_server_started(group.cluster_id, decision, joins_uncertified_cluster);
-        self.advance(now);
+        self.note_input(now);
     }
 
     /// Uses up an operator's confirmation of restored data (`bootstrap adopt`) once the local server runs with that
@@ -198,7 +198,7 @@ impl Bootstrap {
         id_replacement::retract_rival(&mut self.paxos);
         self.inputs.set_misreported(None);
         self.broadcast_state();
-        self.advance(now);
+        self.note_input(now);
     }
 
     /// Validates the local server's voter list and publishes it. The list ends any pending recovery and the rollback check.
@@ -243,7 +243,7 @@ impl Bootstrap {
 
         self.paxos.update_report(|own| own.group = Some(list));
         self.broadcast_state();
-        self.advance(now);
+        self.note_input(now);
     }
 
     /// Converts the local server's voter list into the form that agents replicate, with its generation and version.
@@ -360,7 +360,7 @@ impl Bootstrap {
             .is_some_and(|cluster| cluster.id == status.cluster_id && cluster.has_say(from));
         if is_trusted && status.is_valid() {
             self.inputs.set_admission_status(from, status, now);
-            self.advance(now);
+            self.note_input(now);
         }
     }
 

@@ -176,9 +176,7 @@ impl Proposer<'_> {
                 let recipients = peers
                     .filter(|node| node.role == Role::Server || node.replicated_state.is_some())
                     .map(|node| node.founder.id);
-                let recipients = Vec::from_iter(recipients);
-                self.timers.record_synced(&recipients, self.now);
-                self.outbox.push_to_all(recipients, &push);
+                self.outbox.push_to_all(recipients.collect(), &push);
             }
             None => self.send_pending_requests(),
         }
