@@ -339,6 +339,11 @@ impl Succession {
 
     /// Adopts the lists that members announce, and starts a ballot if one is due. `view` is `None` without a cluster.
     pub(crate) fn update(&mut self, view: Option<&SuccessionView<'_>>, now: Instant) {
+        self.intent
+            .server
+            .route
+            .asks_until
+            .take_if(|until| *until <= now);
         let Some(view) = view else {
             self.schedule.cancel();
             self.rechecks = Rechecks::new(self.me);
@@ -346,7 +351,6 @@ impl Succession {
             self.new_until = None;
             self.review_at = None;
             self.intent.server.waits_until = None;
-            self.intent.server.route.asks_until = None;
             self.inquiry = Inquiry::default();
             self.renewal = None;
             return;

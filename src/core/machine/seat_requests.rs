@@ -27,6 +27,14 @@ impl Machine {
     /// Answers a request for this host's seat and peers. If the cluster needs a creator, this node applies for the role.
     /// An answer with `create` may leave only once the machine [`Self::is_durable`].
     pub fn ask_for_peers(&mut self, asker: Asker, now: Instant) -> Result<Peers, NoPeers> {
+        if asker != Asker::Observer {
+            self.voters.succession.count_request(now);
+        }
+        self.retry_for_peers(asker, now)
+    }
+
+    /// Answers the same request again, while the API waits for a ballot.
+    pub fn retry_for_peers(&mut self, asker: Asker, now: Instant) -> Result<Peers, NoPeers> {
         let are_seats_open = self.with_seats(|seats| {
             let seating = seats.for_peers(&self.bootstrap, &self.start.decision);
             seating.is_ok_and(|seating| !seating.view.is_listed_by_server)
@@ -35,7 +43,7 @@ impl Machine {
             return self.start_for(Asker::Observer, now).peers;
         }
 
-        self.voters.succession.note_request(asker, now);
+        self.voters.succession.note_request(asker);
         let answer = self.start_for(asker, now).peers;
         self.voters.succession.note_answer(&answer, now);
         if let Ok(peers) = &answer {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use crate::{
     bootstrap::{
         Attestation, Bootstrap, Decision, Reason, Server, ServerJoinMethod, ServerReport,
-        is_further,
+        WaitCause, is_further,
     },
     held_back::HeldBack,
 };
@@ -162,7 +162,11 @@ impl LocalServerTracker {
         // leader's agent contacts the learner's agent.
         let is_removed = bootstrap.config().entry == ServerJoinMethod::Free
             && matches!(reasons, [Reason::RemovedVoter { .. }]);
-        let is_empty = bootstrap.attestation() == Attestation::Empty && !reasons.is_empty();
+        // A server that waits for its peers has not failed, and the seats' own problems describe it.
+        let must_wait = reasons
+            .iter()
+            .any(|reason| reason.wait_cause() != Some(WaitCause::SEAT));
+        let is_empty = bootstrap.attestation() == Attestation::Empty && must_wait;
         let cannot_run = is_empty || is_removed || reasons.iter().any(HeldBack::is_data_fault);
         self.is_held_back = cannot_run && !self.answers_polls && bootstrap.cluster().is_some();
     }

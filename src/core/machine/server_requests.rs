@@ -44,7 +44,12 @@ impl Machine {
         if self.is_other_server(&report.server_id, now) {
             return;
         }
-        self.voters.succession.note_decision_request(now);
+        let last = self.bootstrap.server_report();
+        let is_new_server = last.is_some_and(|last| last.server_id != report.server_id);
+        self.voters
+            .succession
+            .note_decision_request(is_new_server, now);
+
         let report = self.track_report(report, now);
         self.record_heartbeat(report, now);
     }
@@ -86,7 +91,10 @@ impl Machine {
             return self.bootstrap_status.decision_for(server_id);
         }
 
-        self.voters.succession.note_decision_request(now);
+        let is_new_server = false;
+        self.voters
+            .succession
+            .note_decision_request(is_new_server, now);
         // The server starts from its seat, so this is someone else's read.
         if self.voters.succession.is_seat_used() && server_id.is_none() {
             return self.decide(now);

@@ -75,6 +75,10 @@ pub enum NoPeers {
     Unreported,
     #[error("the address of seat {0} is unknown: bring back its holder, or replace it")]
     UnknownAddress(u32),
+    #[error(
+        "a single read chooses no creator: a server repeats the request, and a person adds ?look=true"
+    )]
+    SingleRead,
     #[error("the voters are agreeing on this host's seat")]
     Agreeing,
     #[error(
@@ -119,7 +123,10 @@ impl NoPeers {
     pub fn awaited(&self) -> Option<Awaited> {
         if matches!(self, Self::Bootstrapping | Self::Agreeing) {
             Some(Awaited::Ballot)
-        } else if matches!(self, Self::AwaitingSeats(_) | Self::AwaitingCreator(_)) {
+        } else if matches!(
+            self,
+            Self::AwaitingSeats(_) | Self::AwaitingCreator(_) | Self::SingleRead
+        ) {
             Some(Awaited::OtherServer)
         } else {
             None

@@ -1,11 +1,11 @@
 //! Infers from the requests which route the local server follows, `/v1/peers` or `/v1/bootstrap`.
 //!
-//! A person's read looks like a server's request, so the latest evidence wins, and none of it is a safeguard. The rules that
+//! A person's read looks like a server's request, except that a server repeats it. None of this is a safeguard: the rules that
 //! keep the two routes from making two clusters are in `creator`.
 
 use std::time::{Duration, Instant};
 
-/// Time for which a request for the peers keeps the decision from being `bootstrap`.
+/// Time for which a server counts as asking for its peers after a request.
 const REQUEST_TIME: Duration = Duration::from_mins(1);
 /// Time after which a repeated request for the decision shows that the server does not use its seat. A server that does
 /// asks for its peers every second while it waits.
@@ -18,9 +18,11 @@ pub(crate) struct Route {
     pub(crate) has_launcher: bool,
     /// True if the server reports without an id, as only one does that ignores the decision.
     pub(crate) is_unnamed: bool,
-    /// Set while the server counts as asking for its peers.
+    /// The number of requests for the peers.
+    requests: u8,
+    /// Set while the last of them is recent.
     pub(super) asks_until: Option<Instant>,
-    /// The first request for the decision since the last one for the peers.
+    /// The first request for the decision since then.
     decision_asked_at: Option<Instant>,
 }
 
@@ -30,19 +32,26 @@ impl Route {
         self.has_launcher || self.is_unnamed
     }
 
+    /// Returns true if more than a single read has asked for the peers.
+    pub(crate) fn has_server(self) -> bool {
+        self.uses_seat() || self.requests > 1
+    }
+
     pub(crate) fn is_asking(self, now: Instant) -> bool {
         self.asks_until.is_some_and(|until| now < until)
     }
 
     pub(super) fn note_seat_request(&mut self, now: Instant) {
+        self.requests = self.requests.saturating_add(1);
         self.asks_until = Some(now + REQUEST_TIME);
         self.decision_asked_at = None;
     }
 
     /// Forgets the seat unless the server is asking for it, so that a `bootstrap` which is now given out counts.
-    pub(super) fn note_decision_request(&mut self, now: Instant) {
+    /// `is_new_server` is true if the server has another id than the one that reported before.
+    pub(super) fn note_decision_request(&mut self, is_new_server: bool, now: Instant) {
         let first = *self.decision_asked_at.get_or_insert(now);
-        if !self.is_asking(now) || now >= first + DECISION_DELAY {
+        if is_new_server || !self.is_asking(now) || now >= first + DECISION_DELAY {
             *self = Self::default();
         }
     }

@@ -18,10 +18,14 @@ use crate::bootstrap::{ClusterId, DataLoss};
 const WAITING_TIME: Duration = Duration::from_secs(5);
 
 impl Succession {
-    /// Notes that this host's server wants to start.
-    pub(crate) fn note_request(&mut self, asker: Asker, now: Instant) {
-        self.intent.server.has_asked = true;
+    /// Notes a request for the peers, even if there is no cluster to answer it. Its retries by the API do not count.
+    pub(crate) fn count_request(&mut self, now: Instant) {
         self.intent.server.route.note_seat_request(now);
+    }
+
+    /// Notes that this host's server wants to start.
+    pub(crate) fn note_request(&mut self, asker: Asker) {
+        self.intent.server.has_asked = true;
         self.intent.server.route.has_launcher |= asker == Asker::Launcher;
     }
 
@@ -35,10 +39,13 @@ impl Succession {
     }
 
     /// Notes a request for the decision. Once a creator has begun, it says nothing about the server's route.
-    pub(crate) fn note_decision_request(&mut self, now: Instant) {
+    pub(crate) fn note_decision_request(&mut self, is_new_server: bool, now: Instant) {
         let seats = self.consensus().and_then(Consensus::seats);
         if !seats.is_some_and(|seats| seats.creation.is_begun(self.is_undecided())) {
-            self.intent.server.route.note_decision_request(now);
+            self.intent
+                .server
+                .route
+                .note_decision_request(is_new_server, now);
         }
     }
 
@@ -52,7 +59,7 @@ impl Succession {
         let intent = &mut self.intent.server;
         match answer {
             Ok(_) => intent.waits_until = None,
-            Err(NoPeers::Agreeing | NoPeers::AwaitingSeats(_)) => {
+            Err(NoPeers::Agreeing | NoPeers::AwaitingSeats(_)) if intent.route.has_server() => {
                 intent.waits_until = Some(now + WAITING_TIME)
             }
             Err(_) => {}
@@ -131,9 +138,10 @@ impl Succession {
 
     /// Ends the requests that have been served or have lapsed, and notes if the presented data has turned out to be a copy.
     pub(super) fn review_requests(&mut self, view: &SuccessionView<'_>, now: Instant) {
-        let server = &mut self.intent.server;
-        server.waits_until.take_if(|until| *until <= now);
-        server.route.asks_until.take_if(|until| *until <= now);
+        self.intent
+            .server
+            .waits_until
+            .take_if(|until| *until <= now);
 
         let Some(seating) = self.seating(view) else {
             return;

@@ -113,6 +113,9 @@ impl Seating<'_> {
         match (Verdict::of(&facts, asker), asker) {
             (Verdict::Task(Task::Create), _) if self.may_hold_ballot() => peers.create = true,
             (Verdict::Join, _) | (_, Asker::Observer) => {}
+            (Verdict::Task(Task::Apply), _) if !self.intent.route.has_server() => {
+                return Err(NoPeers::SingleRead);
+            }
             (Verdict::Task(_), _) => return Err(self.await_ballot()),
             (Verdict::Wait(lack), _) => return Err(self.explain(lack, &facts)),
         }

@@ -10,16 +10,24 @@ use crate::{
 
 /// Returns as whom the local server would ask for its peers, or `None` if `decision` does not depend on the seats.
 pub(super) fn asker(seating: &Seating<'_>, decision: &Decision, now: Instant) -> Option<Asker> {
+    if seating.view.is_listed_by_server {
+        return None;
+    }
+
     let route = seating.intent.route;
-    let depends_on_seat = match decision {
-        _ if seating.view.is_listed_by_server => false,
-        // This could make a second cluster beside the creator's. Until there is one, a read must not withhold it for long.
-        Decision::Bootstrap(_) => seating.is_creation_begun() || route.is_asking(now),
-        _ => route.uses_seat() || seating.check_presented(now).is_err(),
+    let has_creator = seating.seats.creation.creator.is_some();
+    let depends_on_seat = if matches!(decision, Decision::Bootstrap(_)) {
+        // Servers that follow the decision may have reported data, and the last founder must still initialise like them.
+        let awaits_creator = route.has_server() && !seating.view.has_had_server;
+        let is_asking =
+            route.is_asking(now) && (has_creator || awaits_creator || route.uses_seat());
+        is_asking || seating.is_creation_begun()
+    } else {
+        route.uses_seat() || seating.check_presented(now).is_err()
     };
 
-    // Unlike a plain request, a server that follows the decision must not be told to join before there is data.
-    let is_plain = route.is_unnamed && !route.has_launcher;
+    // Unlike a plain request, a server that follows the decision must not be told to join before there is a creator.
+    let is_plain = !route.has_launcher && (route.is_unnamed || has_creator);
     depends_on_seat.then_some(if is_plain {
         Asker::Server
     } else {
@@ -61,7 +69,7 @@ impl Facts<'_> {
             // `join` tells a host that is no voter to wait until it is one.
             Ok(_) | Err(NoPeers::NoSeat(_) | NoPeers::SeeksNoSeat(_)) => Decision::Join(group),
             Err(reason) => Decision::Wait {
-                reasons: vec![WaitCause::SEAT.reason("is not ready", &reason.to_string())],
+                reasons: vec![WaitCause::SEAT.reason("waits for its peers", &reason.to_string())],
             },
         }
     }

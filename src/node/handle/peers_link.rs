@@ -64,8 +64,17 @@ impl PeersLink {
     }
 
     /// Returns this host's seat and peers, once anything that the answer depends on is on disk.
-    pub(crate) async fn ask(&self, asker: Asker) -> Result<Peers, HandleError<NoPeers>> {
-        self.send(|reply| PeersRequest::Ask { asker, reply }).await
+    pub(crate) async fn ask(
+        &self,
+        asker: Asker,
+        is_retry: bool,
+    ) -> Result<Peers, HandleError<NoPeers>> {
+        self.send(|reply| PeersRequest::Ask {
+            asker,
+            is_retry,
+            reply,
+        })
+        .await
     }
 
     /// Fails if the reported data may not start on this host, or if the server may not create its cluster yet.

@@ -14,6 +14,8 @@ type Reply<T, R> = oneshot::Sender<Result<T, HandleError<R>>>;
 pub(crate) enum PeersRequest {
     Ask {
         asker: Asker,
+        /// True if the same HTTP request has asked before.
+        is_retry: bool,
         reply: Reply<Peers, NoPeers>,
     },
     CheckReport {

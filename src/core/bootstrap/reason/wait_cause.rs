@@ -111,7 +111,7 @@ impl WaitCause {
     pub const SEAT: Self = Self {
         code: "seat",
         degrades: false,
-        sentence: "the server starts from its seat, which {}",
+        sentence: "the server {}",
     };
     pub(crate) const FOUNDERS_REPLACED: Self = Self {
         code: "founders_replaced",

@@ -83,7 +83,13 @@ impl Agents {
     }
 
     pub(super) fn ask(&mut self, agent: u8, asker: Asker) {
-        let answer = self.after_ballot(agent, |machine, now| machine.ask_for_peers(asker, now));
+        let now = self.now;
+        let answer = match self.machine(agent).ask_for_peers(asker, now) {
+            Err(NoPeers::Agreeing) => {
+                self.after_ballot(agent, |machine, now| machine.retry_for_peers(asker, now))
+            }
+            answer => answer,
+        };
         let request = transcript::request(asker);
         self.note(format!("{agent} {request}: {}", describe(answer)));
     }
@@ -108,6 +114,17 @@ impl Agents {
     pub(super) fn report_without_asking(&mut self, agent: u8, data: Data) {
         let result = self.record_report(agent, data);
         self.note(format!("{agent} only reports {data}: {}", outcome(result)));
+    }
+
+    /// Reports `data` under an id of the server's own, as one does that follows the decision.
+    pub(super) fn report_with_id(&mut self, agent: u8, data: Data) {
+        let report = ServerReport {
+            server_id: empty_server_report(&format!("named-{agent}")).server_id,
+            ..self.seat_report(agent, data).report
+        };
+        let now = self.now;
+        self.machine(agent).server_attests(report, now);
+        self.note(format!("{agent} reports {data} with an id"));
     }
 
     /// Sends a report once, and does not repeat it after the ballot.

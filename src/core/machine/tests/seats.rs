@@ -68,8 +68,9 @@ fn reads_do_not_keep_launchers_from_creating() {
     agents.start(&[1, 2, 3]);
     agents.ask_for_decision(1);
     agents.ask_for_decision(2);
+    agents.report(2, Data::Empty);
+    agents.report(1, Data::Empty);
     agents.ask(3, Asker::Server);
-    agents.wait();
     agents.report(2, Data::Empty);
     agents.report(1, Data::Empty);
     agents.report(3, Data::Empty);
@@ -82,18 +83,40 @@ fn reads_do_not_keep_launchers_from_creating() {
 }
 
 #[test]
-fn reads_only_delay_servers_that_follow_the_decision() {
+fn reads_do_not_affect_servers_that_follow_the_decision() {
     let mut agents = Agents::new();
 
     agents.start(&[1, 2, 3]);
     for agent in [1, 2, 3] {
         agents.ask(agent, Asker::Server);
     }
-    for agent in [2, 3, 1, 2, 3, 1] {
-        agents.ask_for_decision(agent);
+    agents.ask_for_decision(1);
+    agents.report_with_id(1, Data::Unidentified);
+    agents.report_with_id(2, Data::Empty);
+    agents.ask_for_decision(3);
+
+    assert_transcript(
+        &agents,
+        "reads_do_not_affect_servers_that_follow_the_decision",
+    );
+}
+
+#[test]
+fn trial_of_a_launcher_only_delays_servers_that_follow_the_decision() {
+    let mut agents = Agents::new();
+
+    agents.start(&[1, 2, 3]);
+    agents.report(1, Data::Empty);
+    agents.report(2, Data::Empty);
+    agents.report_with_id(1, Data::Empty);
+    for _ in 0..4 {
+        agents.ask_for_decision(2);
     }
 
-    assert_transcript(&agents, "reads_only_delay_servers_that_follow_the_decision");
+    assert_transcript(
+        &agents,
+        "trial_of_a_launcher_only_delays_servers_that_follow_the_decision",
+    );
 }
 
 #[test]

@@ -14,12 +14,25 @@ pub(super) fn handle_request(
     now: Instant,
 ) {
     match request {
-        PeersRequest::Ask { asker, reply } => match machine.ask_for_peers(asker, now) {
-            Ok(peers) if peers.create && asker != Asker::Observer && !machine.is_durable() => {
-                replies.reply_after_write(reply, Ok(peers));
+        PeersRequest::Ask {
+            asker,
+            is_retry,
+            reply,
+        } => {
+            let answer = if is_retry {
+                machine.retry_for_peers(asker, now)
+            } else {
+                machine.ask_for_peers(asker, now)
+            };
+            match answer {
+                Ok(peers) if peers.create && asker != Asker::Observer && !machine.is_durable() => {
+                    replies.reply_after_write(reply, Ok(peers));
+                }
+                answer => {
+                    replies.reply_after_iteration(reply, answer.map_err(HandleError::Refused))
+                }
             }
-            answer => replies.reply_after_iteration(reply, answer.map_err(HandleError::Refused)),
-        },
+        }
         PeersRequest::CheckReport { report, reply } => {
             let checked = machine
                 .check_report(*report, now)

@@ -1,6 +1,6 @@
 //! Sends the requests about this host's seat to the event loop, and waits for the ballots that they need.
 
-use std::time::Duration;
+use std::{mem, time::Duration};
 
 use axum::http::StatusCode;
 use chronik_core::seats::{Asker, Awaited, NoPeers, Peers, RecordAs, Refusal, SeatReport};
@@ -43,11 +43,17 @@ pub(super) async fn await_full_seat(api: &Api) {
 }
 
 pub(super) async fn ask(api: &Api, asker: Asker) -> Result<Peers, Problem> {
-    after_ballot(api, || api.handle.peers.ask(asker)).await
+    let mut is_retry = false;
+    after_ballot(api, || {
+        api.handle
+            .peers
+            .ask(asker, mem::replace(&mut is_retry, true))
+    })
+    .await
 }
 
 /// Repeats `request` after each change of the seats, for a short time, while its answer depends on one.
-async fn after_ballot<T, F>(api: &Api, request: impl Fn() -> F) -> Result<T, Problem>
+async fn after_ballot<T, F>(api: &Api, request: impl FnMut() -> F) -> Result<T, Problem>
 where
     F: Future<Output = Result<T, HandleError<NoPeers>>>,
 {
@@ -60,7 +66,7 @@ where
 }
 
 async fn repeat_on_change<T, F, C>(
-    request: impl Fn() -> F,
+    mut request: impl FnMut() -> F,
     next_change: impl Fn() -> C,
 ) -> Result<T, HandleError<NoPeers>>
 where
