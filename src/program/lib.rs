@@ -10,11 +10,11 @@ mod exec;
 mod pid_one;
 mod preflight;
 mod setup;
-mod start;
+mod startup;
 
 pub use chronik_providers as providers;
 
-pub use self::start::main;
+pub use self::startup::main;
 
 /// Binds and runs the agent.
 pub mod agent {
