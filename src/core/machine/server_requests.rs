@@ -44,8 +44,11 @@ impl Machine {
         if self.is_other_server(&report.server_id, now) {
             return;
         }
-        let last = self.bootstrap.server_report();
-        let is_new_server = last.is_some_and(|last| last.server_id != report.server_id);
+        // A report without an id takes that of the last one.
+        let is_new_server = match self.bootstrap.server_report() {
+            Some(last) => last.server_id != report.server_id,
+            None => !self.voters.succession.is_seat_used(),
+        };
         self.voters
             .succession
             .note_decision_request(is_new_server, now);

@@ -47,12 +47,9 @@ impl Route {
         self.decision_asked_at = None;
     }
 
-    /// Forgets the seat unless the server is asking for it, so that a `bootstrap` which is now given out counts.
-    /// `is_new_server` is true if the server has another id than the one that reported before.
-    pub(super) fn note_decision_request(&mut self, is_new_server: bool, now: Instant) {
+    /// Notes a request for the decision. Returns true if it shows that the server does not ask for its peers.
+    pub(super) fn note_decision_request(&mut self, now: Instant) -> bool {
         let first = *self.decision_asked_at.get_or_insert(now);
-        if is_new_server || !self.is_asking(now) || now >= first + DECISION_DELAY {
-            *self = Self::default();
-        }
+        !self.is_asking(now) || now >= first + DECISION_DELAY
     }
 }

@@ -10,6 +10,7 @@ use super::{
     identity::{DataIdentity, Presented},
     intent::CreatorOrder,
     peers::{NoPeers, Peers, SeatsVersion},
+    route::Route,
     view::SuccessionView,
 };
 use crate::bootstrap::{ClusterId, DataLoss};
@@ -38,14 +39,20 @@ impl Succession {
         }
     }
 
-    /// Notes a request for the decision. Once a creator has begun, it says nothing about the server's route.
+    /// Notes a request for the decision, and forgets those for the peers unless the server is still making them. A
+    /// `bootstrap` that is now given out then counts. `is_new_server` is true if they cannot have been this server's.
     pub(crate) fn note_decision_request(&mut self, is_new_server: bool, now: Instant) {
+        // Once a creator has begun, every server follows the seats.
         let seats = self.consensus().and_then(Consensus::seats);
-        if !seats.is_some_and(|seats| seats.creation.is_begun(self.is_undecided())) {
-            self.intent
-                .server
-                .route
-                .note_decision_request(is_new_server, now);
+        if seats.is_some_and(|seats| seats.creation.is_begun(self.is_undecided())) {
+            return;
+        }
+
+        let server = &mut self.intent.server;
+        if server.route.note_decision_request(now) || is_new_server {
+            // A plain request is remembered, because it decides whether earlier data is refused.
+            server.has_asked &= !is_new_server && !server.route.has_launcher;
+            server.route = Route::default();
         }
     }
 

@@ -26,8 +26,8 @@ pub(super) fn asker(seating: &Seating<'_>, decision: &Decision, now: Instant) ->
         route.uses_seat() || seating.check_presented(now).is_err()
     };
 
-    // Unlike a plain request, a server that follows the decision must not be told to join before there is a creator.
-    let is_plain = !route.has_launcher && (route.is_unnamed || has_creator);
+    // Unlike a plain request, a server that follows the decision must not be told to join before there is data.
+    let is_plain = route.is_unnamed && !route.has_launcher;
     depends_on_seat.then_some(if is_plain {
         Asker::Server
     } else {

@@ -90,7 +90,7 @@ fn reads_do_not_affect_servers_that_follow_the_decision() {
     for agent in [1, 2, 3] {
         agents.ask(agent, Asker::Server);
     }
-    agents.ask_for_decision(1);
+    agents.report_with_id(1, Data::Empty);
     agents.report_with_id(1, Data::Unidentified);
     agents.report_with_id(2, Data::Empty);
     agents.ask_for_decision(3);
@@ -112,6 +112,7 @@ fn trial_of_a_launcher_only_delays_servers_that_follow_the_decision() {
     for _ in 0..4 {
         agents.ask_for_decision(2);
     }
+    agents.report_with_id(1, Data::Unidentified);
 
     assert_transcript(
         &agents,
