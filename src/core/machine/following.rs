@@ -58,8 +58,17 @@ impl Machine {
         let is_shared = self
             .inhabitants()
             .any(|(member, _)| member.bootstrap.replicated_state == state);
+        // A voter that knows of the conflict announces no cluster, although its own lives on.
+        let has_undecided_voter = self.membership.active().any(|member| {
+            let may_be_voter = member.bootstrap.may_vote
+                || member.bootstrap.has_voted
+                || ReservedTag::Succession.of(&member.tags).is_some();
+            member.id != self.gossip.me().id
+                && member.bootstrap.cluster_id.is_none()
+                && may_be_voter
+        });
         let inhabited = BTreeSet::from_iter(self.inhabited_clusters());
-        if inhabited.len() > 1 || is_shared || self.awaits_seed() {
+        if inhabited.len() > 1 || has_undecided_voter || is_shared || self.awaits_seed() {
             return None;
         }
         inhabited.first().copied()
