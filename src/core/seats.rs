@@ -267,7 +267,7 @@ impl Succession {
             .is_some_and(|consensus| consensus.list().is_restarted())
     }
 
-    /// Returns the value of this node's [`ReservedTag::Successor`].
+    /// Returns the value of this node's [`crate::membership::ReservedTag::Successor`].
     pub(crate) fn readiness(&self) -> Option<&'static str> {
         let is_unfit = self.intent.is_held_back && !self.is_voter();
         if self.intent.participation != Participation::Successor || is_unfit {
@@ -282,20 +282,20 @@ impl Succession {
         Some(readiness.word())
     }
 
-    /// Returns the value of this node's [`ReservedTag::Succession`].
+    /// Returns the value of this node's [`crate::membership::ReservedTag::Succession`].
     pub(crate) fn announcement(&self) -> Option<String> {
         let (cluster_id, consensus) = self.current.as_ref()?;
         Some(announcement::encode(*cluster_id, consensus.announced()?))
     }
 
-    /// Returns the value of this node's [`ReservedTag::Seats`].
+    /// Returns the value of this node's [`crate::membership::ReservedTag::Seats`].
     pub(crate) fn announced_seats(&self) -> Option<String> {
         let consensus = self.consensus()?;
         let list = consensus.announced()?;
         Some(announcement::encode_seats(consensus.seats()?, list))
     }
 
-    /// Returns the value of this node's [`ReservedTag::VoterNotes`].
+    /// Returns the value of this node's [`crate::membership::ReservedTag::VoterNotes`].
     pub(crate) fn notes(&self, view: &SuccessionView<'_>, now: Instant) -> Option<String> {
         if !self.may_vote(view) {
             return None;
